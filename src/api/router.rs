@@ -4,7 +4,8 @@
 //!
 //! 1. The caller is identified from its token or certificate.
 //! 2. The call is refused if the member is corrupt, lacks a leader that the client requires, or does not serve the method.
-//! 3. [`Intake`] or [`Streams`] reads the request within the limits, and checks that the caller may use the method.
+//! 3. [`Intake`] or [`Streams`] reads the request within the limits, and checks that the caller may use the method
+//!    and is within its [rate limit](super::grpc::throttle).
 //! 4. The handler runs until the client's deadline, or until its [caller](super::member::caller) loses its rights.
 
 use std::pin::pin;
@@ -15,6 +16,7 @@ use http::{HeaderMap, Request, Response};
 use tonic::Status;
 use tonic::body::Body;
 
+use super::admin::limits::LimitsService;
 use super::admin::settings::SettingsService;
 use super::admin::shards::ShardsService;
 use super::admin::{breakdown, diagnostics};
@@ -59,6 +61,7 @@ pub(crate) struct Router {
     auth: AuthService,
     shards: ShardsService,
     settings: SettingsService,
+    pub(crate) limits: LimitsService,
     pub(crate) geo: Arc<GeoService>,
     pub(crate) takeover: Arc<TakeoverService>,
 }
@@ -106,6 +109,7 @@ impl Router {
             auth: AuthService::new(member.clone(), backend.clone(), tokens),
             shards: ShardsService { member: member.clone(), backend: backend.clone() },
             settings: SettingsService { member: member.clone(), backend: backend.clone() },
+            limits: LimitsService::new(member.clone()),
             geo: Arc::new(GeoService::new(member.clone(), backend.clone(), options.link_access)),
             takeover: Arc::new(TakeoverService::new(member.clone(), &backend, options.directory)),
             backups: options.backups,
@@ -188,6 +192,7 @@ impl Router {
             method::shards::PREFIX | method::settings::PREFIX | method::diagnostics::PREFIX => {
                 self.route_admin(method, request).await
             }
+            method::limits::PREFIX => Box::pin(self.route_limits(method, request)).await,
             method::geo::PREFIX => self.route_geo(method, request).await,
             method::takeover::PREFIX => Box::pin(self.route_takeover(method, request)).await,
             _ if AuthService::serves(method) => {
@@ -355,6 +360,22 @@ impl Router {
             method::diagnostics::SPACE => {
                 intake.stream(request, |message| breakdown::space(&self.member, &self.backend, message)).await
             }
+            _ => unknown_method(method),
+        }
+    }
+
+    /// Serves dkv's own Limits service.
+    async fn route_limits(&self, method: &str, request: Request<RequestBody>) -> Response<Body> {
+        let Router { intake, limits, .. } = self;
+        match method {
+            method::limits::LIST_QUOTAS => intake.unary(request, |()| limits.list_quotas()).await,
+            method::limits::SET_QUOTA => intake.unary(request, |message| limits.set_quota(message)).await,
+            method::limits::REMOVE_QUOTA => {
+                intake.unary(request, |message| limits.remove_quota(message)).await
+            }
+            method::limits::LIST_RATES => intake.unary(request, |()| limits.list_rates()).await,
+            method::limits::SET_RATE => intake.unary(request, |message| limits.set_rate(message)).await,
+            method::limits::REMOVE_RATE => intake.unary(request, |message| limits.remove_rate(message)).await,
             _ => unknown_method(method),
         }
     }

@@ -10,6 +10,7 @@ use serde::Serialize;
 
 use super::breakdown::{GroupingFlags, ask};
 use super::cluster;
+use super::limits::quota::{QuotaRow, quota_table};
 use super::request::{RequestOptions, TextOrBytes, run};
 use super::snapshot_file::{EtcdOptions, SnapshotFile, progress};
 use super::table::{size, table};
@@ -68,6 +69,7 @@ struct DuJson<'a> {
     /// Whether there are more prefixes.
     more: bool,
     approximate: bool,
+    quotas: Vec<QuotaRow>,
 }
 
 #[derive(Serialize)]
@@ -106,6 +108,7 @@ fn add_file(space: &mut Space, path: &Path, scratch_dir: Option<&Path>) -> Resul
     let (file, summary) = SnapshotFile::open(path, &options).map_err(failed)?;
     let added = match &file {
         SnapshotFile::Backup(file, frame) => {
+            space.add_quotas(&summary.head).map_err(|error| failed(error.into()))?;
             frame.decode(file, &mut progress("adding up the keys"), |more| {
                 read_items(more, |item| {
                     space.add_item(&item);
@@ -159,7 +162,8 @@ impl Du {
         Ok(response.missing_groups)
     }
 
-    fn render(&self, SpaceResponse { total, mut prefixes, is_approximate, .. }: SpaceResponse) -> Vec<u8> {
+    fn render(&self, response: SpaceResponse) -> Vec<u8> {
+        let SpaceResponse { total, mut prefixes, is_approximate, quotas, .. } = response;
         let figure = |row: &SpaceRow| match self.sort {
             Order::Total => row.bytes + row.history_bytes,
             Order::Bytes => row.bytes,
@@ -181,8 +185,19 @@ impl Du {
         } else if more {
             text += "There are more prefixes: raise --limit to see them.\n";
         }
+        let mut quotas = Vec::from_iter(quotas.into_iter().map(QuotaRow::from));
+        quotas.sort_by_key(|quota| Reverse(quota.percent()));
+        let shown = &quotas[..quotas.len().min(self.limit.into())];
+        if !shown.is_empty() {
+            text += &format!("\nQuotas:\n{}", quota_table(shown));
+        }
+        if shown.len() < quotas.len() {
+            text += "There are more quotas: `dkv quota list` shows all.\n";
+        }
         let prefixes = prefixes.iter().map(RowJson::from).collect();
-        self.options
-            .output(&DuJson { total: (&total).into(), prefixes, more, approximate: is_approximate }, text)
+        self.options.output(
+            &DuJson { total: (&total).into(), prefixes, more, approximate: is_approximate, quotas },
+            text,
+        )
     }
 }

@@ -180,6 +180,8 @@ fn command(command: &Command) -> String {
         Command::ReadLease { term, millis } => format!("read lease of {millis} ms in term {term}"),
         Command::ReleaseReadLease(term) => format!("release the read lease of term {term}"),
         Command::Configure(setting) => format!("change a setting: {setting:?}"),
+        Command::Limit(change) => format!("change a limit: {change:?}"),
+        Command::CountQuota => "count keys for a new quota".to_owned(),
     }
 }
 

@@ -23,6 +23,7 @@ mod help;
 mod history;
 mod import;
 mod lease;
+mod limits;
 mod log;
 mod ls;
 mod maintenance;
@@ -152,6 +153,12 @@ enum Command {
     Member(member::Arguments),
     /// Print or change the settings that all members share
     Config(config::Arguments),
+    /// Limit the keys and bytes under a prefix
+    #[command(after_help = include_str!("help/quota.md"))]
+    Quota(limits::quota::Arguments),
+    /// Limit the requests per second of a user, a certificate or an address
+    #[command(after_help = include_str!("help/limit.md"))]
+    Limit(limits::rate::Arguments),
     /// Replicate prefixes between clusters
     Geo(geo::Arguments),
     /// List, add, remove or move the groups of a sharded cluster
@@ -251,6 +258,8 @@ fn run_command(command: Command) -> ExitCode {
         Command::Auth(arguments) => accounts::auth(&arguments),
         Command::Member(arguments) => member::member(&arguments),
         Command::Config(arguments) => config::config(&arguments),
+        Command::Quota(arguments) => limits::quota::quota(&arguments),
+        Command::Limit(arguments) => limits::rate::limit(&arguments),
         Command::Geo(arguments) => geo::geo(arguments),
         Command::Shard(arguments) => shard::shard(&arguments),
         Command::MoveLeader(arguments) => member::move_leader(&arguments),

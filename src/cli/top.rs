@@ -72,6 +72,7 @@ struct RowJson<'a> {
     requests: u64,
     writes: u64,
     errors: u64,
+    refused: u64,
     received_bytes: u64,
     sent_bytes: u64,
     micros: u64,
@@ -80,11 +81,11 @@ struct RowJson<'a> {
 
 impl<'a> From<&'a LoadRow> for RowJson<'a> {
     fn from(row: &'a LoadRow) -> RowJson<'a> {
-        let LoadRow { requests, writes, errors, received_bytes, sent_bytes, micros, .. } = *row;
+        let LoadRow { requests, writes, errors, refused, received_bytes, sent_bytes, micros, .. } = *row;
         let name = TextOrBytes::of(&row.name);
         let example = TextOrBytes::of(row.example.trim_ascii_end());
         let user = Some(row.user.as_str()).filter(|user| !user.is_empty());
-        RowJson { name, user, requests, writes, errors, received_bytes, sent_bytes, micros, example }
+        RowJson { name, user, requests, writes, errors, refused, received_bytes, sent_bytes, micros, example }
     }
 }
 
@@ -171,20 +172,30 @@ impl Top {
                 rate(row.requests),
                 rate(row.writes),
                 rate(row.errors),
+                rate(row.refused),
                 traffic(row.received_bytes),
                 traffic(row.sent_bytes),
                 format!("{:.0}%", row.micros as f64 / 1e4 / seconds),
                 escape::lines(&row.example),
             ]
         };
-        let [_, requests, writes, errors, received, sent, ..] = cells(&total);
+        let [_, requests, writes, errors, refused, received, sent, ..] = cells(&total);
         let mut text = format!(
-            "{requests} requests/s, {writes} writes/s, {errors} errors/s, {received}/s in, {sent}/s out \
-             (members: {members}, sample: {seconds:.1} s)\n"
+            "{requests} requests/s, {writes} writes/s, {errors} errors/s, {refused} refused/s, {received}/s in, \
+             {sent}/s out (members: {members}, sample: {seconds:.1} s)\n"
         );
         for (name, rows) in [("host", &hosts), ("connection", &connections), ("prefix", &prefixes)] {
-            let header =
-                [name, "requests/s", "writes/s", "errors/s", "in/s", "out/s", "time", "typical request"];
+            let header = [
+                name,
+                "requests/s",
+                "writes/s",
+                "errors/s",
+                "refused/s",
+                "in/s",
+                "out/s",
+                "time",
+                "typical request",
+            ];
             text += &format!("\n{}", table(header, rows.iter().map(cells)));
         }
         if approximate {

@@ -8,6 +8,7 @@ use tonic::{Code, Status};
 
 use super::TIMEOUT;
 use super::token::{ANONYMOUS, is_denied};
+use crate::proto::metadata;
 use crate::tls::HandshakeError;
 
 /// Why a request failed.
@@ -19,7 +20,7 @@ pub(crate) enum ClientError {
     #[error("no member answers at {}", describe_all(.0))]
     Unreachable(Vec<(String, Unreachable)>),
     /// The member answered with an error.
-    #[error("{}{}", .0.message(), login_hint(.0))]
+    #[error("{}{}{}", .0.message(), login_hint(.0), rate_hint(.0))]
     Rejected(#[source] Status),
     /// The connection failed during the request.
     #[error("{}{}", root_cause(.source), certificate_hint(*.may_need_certificate))]
@@ -38,6 +39,11 @@ impl ClientError {
     /// Whether the member's answer has this text. etcd's errors differ only in their texts.
     pub(crate) fn says(&self, text: &str) -> bool {
         matches!(self, ClientError::Rejected(status) if status.message().contains(text))
+    }
+
+    /// Whether a rate limit has refused the call. The same call may then succeed later, at the same member.
+    pub(crate) fn is_over_rate(&self) -> bool {
+        matches!(self, ClientError::Rejected(status) if !rate_hint(status).is_empty())
     }
 
     /// Whether the member refused the caller.
@@ -103,6 +109,15 @@ fn login_hint(status: &Status) -> &'static str {
         "; authentication is on: pass a user and its password (see --help)"
     } else {
         ""
+    }
+}
+
+/// The message of a quota explains itself, but that of a rate limit is etcd's.
+fn rate_hint(status: &Status) -> String {
+    match status.metadata().get(metadata::REFUSED_BY).and_then(|rule| rule.to_str().ok()) {
+        None | Some("quota") => String::new(),
+        Some("default") => "; this client is over the default rate limit (`dkv limit`)".to_owned(),
+        Some(kind) => format!("; this client is over the rate limit of its {kind} (`dkv limit`)"),
     }
 }
 

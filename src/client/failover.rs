@@ -33,13 +33,23 @@ pub(crate) struct Failover<'a> {
     unreachable: Option<Vec<(String, Unreachable)>>,
     /// Until when the first success may wait for an election.
     deadline: Instant,
+    /// Whether a rate limit has refused any call so far.
+    was_limited: bool,
 }
 
 impl<'a> Failover<'a> {
     pub(crate) fn new(members: &'a Endpoints) -> Failover<'a> {
         let unreachable = Some(Vec::new());
         let deadline = Instant::now() + TIMEOUT;
-        Failover { members, current: 0, channel: None, failures: 0, unreachable, deadline }
+        Failover {
+            members,
+            current: 0,
+            channel: None,
+            failures: 0,
+            unreachable,
+            deadline,
+            was_limited: false,
+        }
     }
 
     /// Another one that starts at the same member and shares its connection. A member must have served this one.
@@ -97,7 +107,8 @@ impl<'a> Failover<'a> {
         self.unreachable = None;
     }
 
-    /// Moves on to the next member. Returns the error if it begins an outage, for a message to the user.
+    /// Moves on to the next member, or waits for a rate limit.
+    /// Returns the error if it begins an outage, for a message to the user.
     ///
     /// # Errors
     /// Every member would give the same error, or all have failed before the first success.
@@ -107,6 +118,12 @@ impl<'a> Failover<'a> {
     ) -> Result<Option<ClientError>, ClientError> {
         if is_permanent(&error) {
             return Err(error);
+        }
+        // The member is healthy. A command that has been served before keeps trying, as it does during an outage.
+        if error.is_over_rate() && (self.unreachable.is_none() || Instant::now() < self.deadline) {
+            sleep(ROUND_PAUSE).await;
+            let is_first = !std::mem::replace(&mut self.was_limited, true);
+            return Ok(is_first.then_some(error));
         }
         let count = self.members.endpoints.len();
         // The member may have ended a watch because its token was revoked.

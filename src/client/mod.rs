@@ -228,7 +228,7 @@ impl Endpoints {
 }
 
 /// The read-only methods, which are safe to retry at another member.
-const READS: [&str; 16] = [
+const READS: [&str; 18] = [
     method::auth::AUTH_STATUS,
     method::auth::USER_GET,
     method::auth::USER_LIST,
@@ -238,6 +238,8 @@ const READS: [&str; 16] = [
     method::geo::STATUS,
     method::diagnostics::PROBLEMS,
     method::settings::LIST,
+    method::limits::LIST_QUOTAS,
+    method::limits::LIST_RATES,
     method::shards::LIST,
     method::kv::RANGE,
     method::lease::LEASE_TIME_TO_LIVE,

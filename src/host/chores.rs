@@ -1,4 +1,4 @@
-//! The entries that a leader proposes by itself. Each kind has at most one proposal under way, and pauses for a
+//! The entries that a leader proposes by itself. Each kind has at most one proposal under way, and most pause for a
 //! heartbeat interval after it. One that arrives late or twice does no harm: the state machine fences it, or the
 //! leader corrects it.
 
@@ -18,10 +18,12 @@ pub(super) enum Chore {
     Tick,
     Compact,
     LimitEntries,
+    CountQuota,
 }
 
 impl Chore {
-    const ALL: [Chore; 5] = [Chore::Raise, Chore::Expire, Chore::Tick, Chore::Compact, Chore::LimitEntries];
+    const ALL: [Chore; 6] =
+        [Chore::Raise, Chore::Expire, Chore::Tick, Chore::Compact, Chore::LimitEntries, Chore::CountQuota];
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -33,13 +35,19 @@ enum State {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) struct Chores([State; Chore::ALL.len()]);
+pub(super) struct Chores {
+    states: [State; Chore::ALL.len()],
+    /// Whether a new quota has keys left to count.
+    pub(super) is_counting: bool,
+}
 
 impl Chores {
-    /// The proposal has an outcome. What it changed is in the reports, so the outcome itself does not matter.
-    pub(super) fn end(&mut self, chore: Chore, pause_until: Duration) {
-        assert_eq!(self.0[chore as usize], State::Proposed, "only a chore that was proposed ends");
-        self.0[chore as usize] = State::PausedUntil(pause_until);
+    /// The proposal has an outcome. What it changed is in the reports, so its response does not matter.
+    pub(super) fn end(&mut self, chore: Chore, is_applied: bool, pause_until: Duration) {
+        assert_eq!(self.states[chore as usize], State::Proposed, "only a chore that was proposed ends");
+        // A count has many steps, and must outrun the clients that add keys ahead of it.
+        let goes_on = chore == Chore::CountQuota && is_applied;
+        self.states[chore as usize] = if goes_on { State::Idle } else { State::PausedUntil(pause_until) };
     }
 }
 
@@ -56,7 +64,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             return;
         }
         for chore in Chore::ALL {
-            match self.chores.0[chore as usize] {
+            match self.chores.states[chore as usize] {
                 // The state does not show the proposal yet, so the same command would be due again.
                 State::Proposed => continue,
                 State::PausedUntil(until) if self.now < until => continue,
@@ -69,8 +77,10 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
                 Chore::Tick => self.due_tick(),
                 Chore::Compact => self.limit_history(out),
                 Chore::LimitEntries => self.due_entry_limits(),
+                Chore::CountQuota => self.chores.is_counting.then_some(Command::CountQuota),
             };
-            self.chores.0[chore as usize] = if command.is_some() { State::Proposed } else { State::Idle };
+            self.chores.states[chore as usize] =
+                if command.is_some() { State::Proposed } else { State::Idle };
             if let Some(command) = command {
                 self.submit(Caller::Chore(chore), Operation::Propose(Bytes::from(to_bytes(&command))));
             }

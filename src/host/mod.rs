@@ -411,6 +411,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         }
 
         self.steward.settings.clone_from(&report.settings);
+        self.chores.is_counting = report.is_counting;
         self.lease_timers.follow(report);
         self.history.follow(report, self.config.retention);
     }

@@ -468,7 +468,9 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         match caller {
             Caller::Client(ticket) => out.effects.push(Effect::Reply(ticket, outcome)),
             Caller::Procedure(number) => self.procedures.resume(number, outcome),
-            Caller::Chore(chore) => self.chores.end(chore, self.now + self.config.timeouts.heartbeat),
+            Caller::Chore(chore) => {
+                self.chores.end(chore, outcome.is_ok(), self.now + self.config.timeouts.heartbeat)
+            }
             Caller::Nobody => {}
         }
     }

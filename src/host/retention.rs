@@ -466,6 +466,7 @@ mod tests {
                 Meta { compacted: Some(Revision(20)), first_event, ..Meta::without_history(Revision(20)) };
             Report {
                 is_mirror: false,
+                is_counting: false,
                 meta,
                 settings: Settings::default(),
                 revision: Revision(20),

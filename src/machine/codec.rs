@@ -5,22 +5,26 @@
 //! command   version:1=2  0 raise level:1 digest:4 | 1 put | 2 txn | 3 compact revision:8 | 4 grant id:8 ttl:8
 //!           | 5 revoke id:8 | 6 renew list(id:8) | 7 expire term:8 list(id:8 renewed:8) | 8 tick count:8
 //!           | 9 configure setting | 10 read lease term:8 milliseconds:4 | 11 release term:8
+//!           | 12 limit | 13 count a quota
+//! limit     0 set quota | 1 remove prefix:bytes | 2 set rate limit | 3 remove principal
 //! txn       compares:list  then:list(op)  otherwise:list(op)
 //! op        0 range revision:option(8) | 1 put | 2 delete | 3 txn
 //! response  version:1=2  revision:8  0 txn succeeded:flag list(result) | 1 renewed list(ttl:8) | 2 refusal | 3 shard:bytes
-//!           | 4 geo:bytes
+//!           | 4 geo:bytes | 5 over quota prefix:bytes resource:1 limit:8 used:8 added:8
 //! result    0 range | 1 put | 2 deleted | 3 succeeded:flag list(result)
 //! refusal   0 refusal of version 1 | 1 level | 2 compacted | 3 future | 4 no lease | 5 lease exists | 6 invalid ttl
 //!           | 7 auth error:1 | 8 too many keys | 9 too many bytes | 10 lease full | 11 takeover error:1
+//!           | 12 too many rules | 13 no rule
 //! ```
 //!
 //! Transactions contain themselves, so their decoders limit the depth.
 //!
 //! A *level* is the cluster's feature level, which says which commands its members may log.
 
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 
-use super::command::{Command, Op, OpOutcome, Outcome, Refusal, Response, Txn, TxnOutcome};
+use super::command::{Command, LimitChange, Op, OpOutcome, Outcome, Refusal, Response, Txn, TxnOutcome};
 use super::meta::Level;
 use crate::codec::kv::{RESPONSE_VERSION, borrowed_put, wire_variants};
 use crate::codec::{DecodeError, Reader, Wire, Writer, from_bytes};
@@ -96,6 +100,8 @@ impl Wire for Command {
             Command::Configure(setting) => variant!(out, 9, setting),
             Command::ReadLease { term, millis } => variant!(out, 10, term, millis),
             Command::ReleaseReadLease(term) => variant!(out, 11, term),
+            Command::Limit(change) => variant!(out, 12, change),
+            Command::CountQuota => variant!(out, 13),
         }
     }
 
@@ -103,7 +109,7 @@ impl Wire for Command {
         if !take_version(reader) {
             return kv::Command::decode(reader).map(Command::Store);
         }
-        Ok(match reader.tag(12)? {
+        Ok(match reader.tag(14)? {
             0 => {
                 // A member that does not know the level must stop, and not apply what follows by older rules.
                 let unknown = reader.error("the cluster has a feature level that needs a later release");
@@ -119,7 +125,9 @@ impl Wire for Command {
             8 => Command::Tick(reader.u64()?),
             9 => Command::Configure(Wire::decode(reader)?),
             10 => Command::ReadLease { term: Wire::decode(reader)?, millis: reader.u32()? },
-            _ => Command::ReleaseReadLease(Wire::decode(reader)?),
+            11 => Command::ReleaseReadLease(Wire::decode(reader)?),
+            12 => Command::Limit(Wire::decode(reader)?),
+            _ => Command::CountQuota,
         })
     }
 }
@@ -219,6 +227,7 @@ impl Wire for Response {
             Outcome::Refused(refusal) => variant!(out, 2, refusal),
             Outcome::Shard(reply) => variant!(out, 3, reply),
             Outcome::Geo(reply) => variant!(out, 4, reply),
+            Outcome::OverQuota(excess) => variant!(out, 5, excess),
         }
     }
 
@@ -227,12 +236,13 @@ impl Wire for Response {
             return kv::Response::decode(reader).map(Response::from);
         }
         let revision = Wire::decode(reader)?;
-        let outcome = match reader.tag(5)? {
+        let outcome = match reader.tag(6)? {
             0 => Outcome::Txn(Wire::decode(reader)?),
             1 => Outcome::Renewed(Wire::decode(reader)?),
             2 => Outcome::Refused(Wire::decode(reader)?),
             3 => Outcome::Shard(Wire::decode(reader)?),
-            _ => Outcome::Geo(Wire::decode(reader)?),
+            4 => Outcome::Geo(Wire::decode(reader)?),
+            _ => Outcome::OverQuota(Box::new(Wire::decode(reader)?)),
         };
         Ok(Response { revision, outcome })
     }
@@ -252,5 +262,13 @@ wire_variants! {
         9 => TooManyBytes {};
         10 => LeaseFull {};
         11 => Takeover { 0: error };
+        12 => TooManyRules {};
+        13 => RuleNotFound {};
+    }
+    LimitChange, 2, {
+        0 => SetQuota { 0: quota };
+        1 => RemoveQuota { 0: prefix };
+        2 => SetRate { 0: limit };
+        3 => RemoveRate { 0: principal };
     }
 }

@@ -1,9 +1,12 @@
 //! The commands of the state machine, and its responses.
 
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 use super::auth_error::AuthError;
 use super::meta::Level;
+use super::quotas::{Excess, Quota};
+use super::rate_limits::{Principal, RateLimit};
 use super::settings::Setting;
 use super::takeover_error::TakeoverError;
 use crate::kv::{
@@ -61,6 +64,24 @@ pub enum Command {
     },
     /// The leader of this term no longer uses its earlier read leases.
     ReleaseReadLease(Term),
+    /// Changes the quotas or the rate limits. It needs [level 4](Level::EPOCHS).
+    Limit(LimitChange),
+    /// Counts some more keys for a new quota, if one needs that. It needs level 4 too.
+    CountQuota,
+}
+
+/// A change of the quotas or of the rate limits.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
+pub enum LimitChange {
+    /// Adds a quota, or replaces that of the same prefix.
+    SetQuota(Quota),
+    /// Removes the quota of this prefix.
+    RemoveQuota(Bytes),
+    /// Adds a rate limit, or replaces that of the same principal.
+    SetRate(RateLimit),
+    /// Removes the rate limit of this principal.
+    RemoveRate(Principal),
 }
 
 impl Command {
@@ -170,6 +191,8 @@ pub enum Outcome {
     Geo(Bytes),
     /// The command was not executed.
     Refused(Refusal),
+    /// The command was not executed, because it would exceed the quota of a prefix.
+    OverQuota(Box<Excess>),
 }
 
 /// The result of a transaction.
@@ -217,6 +240,10 @@ pub enum Refusal {
     LeaseFull,
     /// The state of a takeover from etcd does not allow the command.
     Takeover(TakeoverError),
+    /// The cluster has as many quotas, or as many rate limits, as it can have.
+    TooManyRules,
+    /// The quota or the rate limit does not exist.
+    RuleNotFound,
 }
 
 impl From<kv::Response> for Response {
@@ -240,7 +267,7 @@ impl Response {
             Outcome::Store(outcome) => outcome.size_bytes(),
             Outcome::Txn(outcome) => txn_bytes(outcome),
             Outcome::Shard(reply) | Outcome::Geo(reply) => reply.len() as u64,
-            Outcome::Renewed(_) | Outcome::Refused(_) => 0,
+            Outcome::Renewed(_) | Outcome::Refused(_) | Outcome::OverQuota(_) => 0,
         }
     }
 }

@@ -10,6 +10,6 @@ impl<E: TableEngine, R: Rules> Machine<E, R> {
         if let Payload::Command(command) = &entry.payload {
             return self.apply(entry.id, command).map(Some);
         }
-        self.commit(entry.id, Effects::of_rows(self.engine(), [])).map(|()| None).map_err(ApplyError::Engine)
+        self.commit(entry.id, Effects::of_rows(self.engine(), [])).map_err(ApplyError::Engine)
     }
 }

@@ -6,13 +6,14 @@
 //!
 //! `R` holds the rules that a checker replaces to inject a bug.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::iter;
 use core::marker::PhantomData;
 
-use super::command::{Command, Op, OpOutcome, Outcome, Refusal, Txn, TxnOutcome};
+use super::command::{Command, LimitChange, Op, OpOutcome, Outcome, Refusal, Txn, TxnOutcome};
 use super::cost::Budget;
+use super::effects::Effects;
 use super::history::{self, ChangeId, count_at, index_at, read_rows};
 use super::index::{IndexRow, Indexed, verdict};
 use super::journal::Journal;
@@ -20,14 +21,15 @@ use super::leases::{Lease, LeaseChange, TTL_SECONDS_MAX, attachment};
 use super::meta::{Level, Meta, members_digest};
 use super::rules::{Rules, Shipped};
 use super::settings::EntryLimits;
-use super::tables::{RowChange, Tables};
+use super::tables::Tables;
+use super::{quotas, rate_limits};
 use crate::kv::check::{TXN_OPS_CEILING, check_put};
 use crate::kv::txn::{self, Changes};
 use crate::kv::{
-    self, Blob, Change, Delete, DeleteOutcome, EngineError, Key, KeyRange, KeyValue, LeaseId, Put,
-    PutOutcome, Range, RangeOutcome, Record, Revision, SessionChange, View,
+    self, Blob, Delete, DeleteOutcome, EngineError, Key, KeyRange, KeyValue, LeaseId, Put, PutOutcome, Range,
+    RangeOutcome, Record, Revision,
 };
-use crate::raft::{Bytes, EntryId, Index, NodeId, Term};
+use crate::raft::{EntryId, Index, Term};
 
 /// Why an evaluation ends early.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -61,54 +63,6 @@ impl From<EngineError> for Halt {
 /// any level.
 pub fn evaluate_txn(view: &impl Tables, txn: &Txn) -> Result<TxnOutcome, Halt> {
     Evaluation::<_, Shipped>::new(view, Meta::of(view)?).txn(txn)
-}
-
-/// All that one entry changes. Every part of the state machine returns this, and writes nothing itself.
-pub(crate) struct Effects {
-    /// A put whose key precedes those in `changes`. Most entries have no other change, and so allocate no map.
-    pub(super) first_put: Option<KeyValue>,
-    pub(crate) changes: Changes,
-    pub(crate) rows: Vec<RowChange>,
-    pub(super) leases: Vec<LeaseChange>,
-    /// The changes of sessions. `None` means that unused sessions expire, and nothing else.
-    pub(super) sessions: Option<Vec<SessionChange>>,
-    /// New metadata for one member.
-    pub(super) note: Option<(NodeId, Bytes)>,
-    /// The store's revision after the entry.
-    pub(crate) revision: Revision,
-}
-
-impl Effects {
-    /// Changes these rows of `view` and no key.
-    pub(crate) fn of_rows(view: &impl View, rows: impl IntoIterator<Item = RowChange>) -> Effects {
-        let changes = Changes(BTreeMap::new());
-        let revision = view.position().revision;
-        let rows = Vec::from_iter(rows);
-        Effects { first_put: None, changes, rows, leases: Vec::new(), sessions: None, note: None, revision }
-    }
-
-    /// Adds the change of a key that follows all keys so far.
-    pub(super) fn push(&mut self, change: Change) {
-        match change {
-            // A single put needs no map.
-            Change::Put(kv) if self.keys().next().is_none() => self.first_put = Some(kv),
-            Change::Put(kv) => drop(self.changes.0.insert(kv.key, Some(kv.record))),
-            Change::Delete(key) => drop(self.changes.0.insert(key, None)),
-        }
-    }
-
-    /// The changed keys in ascending order, each with its new record unless it is deleted.
-    pub(super) fn keys(&self) -> impl Iterator<Item = (&Key, Option<&Record>)> {
-        let first = self.first_put.iter().map(|kv| (&kv.key, Some(&kv.record)));
-        first.chain(self.changes.0.iter().map(|(key, record)| (key, record.as_ref())))
-    }
-
-    /// As [`keys`](Self::keys), for those that get an event. One that a transaction of level 1 creates and deletes gets
-    /// none.
-    pub(crate) fn keys_with_events(&self) -> impl Iterator<Item = (&Key, Option<&Record>)> {
-        let logged: BTreeSet<&[u8]> = history::logged_keys(&self.rows).collect();
-        self.keys().filter(move |(key, _)| logged.contains(&key[..]))
-    }
 }
 
 /// A command in the middle of its evaluation.
@@ -155,7 +109,16 @@ impl<'a, V: Tables, R: Rules> Evaluation<'a, V, R> {
         let changes = Changes(changes);
         // `next` is at the first revision without changes, so an entry that changes no key keeps the revision.
         let revision = Revision(next.revision.0 - 1);
-        Effects { first_put, changes, rows, leases, sessions: None, note: None, revision }
+        Effects {
+            first_put,
+            changes,
+            rows,
+            leases,
+            sessions: None,
+            note: None,
+            revision,
+            is_of_client: false,
+        }
     }
 
     /// Evaluates the command of entry `id`.
@@ -179,8 +142,24 @@ impl<'a, V: Tables, R: Rules> Evaluation<'a, V, R> {
             Command::Configure(setting) => self.journal.rows.push(setting.to_change(self.base)?),
             // The hosts act on these entries, which change no state.
             Command::ReadLease { .. } | Command::ReleaseReadLease(_) => {}
+            Command::Limit(_) | Command::CountQuota if self.meta.level < Level::EPOCHS => {
+                return Err(Refusal::LevelTooLow.into());
+            }
+            Command::Limit(change) => self.change_limit(change)?,
+            Command::CountQuota => self.journal.rows.extend(quotas::count(self.base)?),
         }
         Ok(Outcome::Store(kv::Outcome::NoOp))
+    }
+
+    fn change_limit(&mut self, change: &LimitChange) -> Result<(), Halt> {
+        let rows = &mut self.journal.rows;
+        match change {
+            LimitChange::SetQuota(quota) => rows.extend(quotas::set(self.base, quota)?),
+            LimitChange::RemoveQuota(prefix) => rows.extend(quotas::remove(self.base, prefix)?),
+            LimitChange::SetRate(limit) => rows.push(rate_limits::set(self.base, limit)?),
+            LimitChange::RemoveRate(principal) => rows.push(rate_limits::remove(self.base, principal)?),
+        }
+        Ok(())
     }
 
     /// Raises the feature level. `digest` is that of the member metadata on which the leader has decided.

@@ -10,7 +10,8 @@ use core::marker::PhantomData;
 
 use super::command::Response;
 use super::cost::Budget;
-use super::evaluate::{Effects, Halt};
+use super::effects::Effects;
+use super::evaluate::Halt;
 use super::history::returned_keys_max;
 use super::index::{IndexRow, verdict};
 use super::journal::Journal;
@@ -42,7 +43,7 @@ impl<'a, E: TableEngine, R: Rules> DryRun<'a, E, R> {
     pub(super) fn new(engine: &'a E, level: Level, budget: Budget) -> Self {
         let keeps_history = level >= Level::HISTORY || R::keeps_history_at_level_1();
         let position = engine.position();
-        let effects = Effects::of_rows(engine, []);
+        let effects = Effects { is_of_client: true, ..Effects::of_rows(engine, []) };
         let writes = Vec::new();
         let loaded = Vec::new();
         DryRun { engine, keeps_history, writes, loaded, budget, position, effects, rules: PhantomData }

@@ -105,6 +105,8 @@ impl Lowering {
             }
             Outcome::Store(kv::Outcome::Refused(refusal)) => Refusal::Store(refusal),
             Outcome::Refused(refusal) => refusal,
+            // A member that lags may still be at level 1 when the cluster has a quota.
+            Outcome::OverQuota(_) => return Ok(Next::Done(Response { revision, outcome })),
             outcome => unreachable!("unexpected outcome of a transaction: {outcome:?}"),
         };
         match (refusal, self.refusal) {

@@ -18,7 +18,8 @@ impl Level {
     pub const HISTORY: Level = Level(2);
     /// Values apart from the index, limits on entries, queues for the locks of shards, and moves that can be cancelled.
     pub const QUEUES: Level = Level(3);
-    /// Links that write under a new origin in each term, and peers that begin every call with a handshake.
+    /// Links that write under a new origin in each term, peers that begin every call with a handshake, quotas and
+    /// rate limits.
     pub const EPOCHS: Level = Level(4);
     /// The highest level that this build can read.
     pub const LATEST: Level = Level::EPOCHS;

@@ -4,7 +4,8 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use super::command::Refusal;
-use super::evaluate::{Effects, Halt};
+use super::effects::Effects;
+use super::evaluate::Halt;
 use super::history::{self, ChangeId};
 use super::index::IndexRow;
 use super::leases::{Lease, LeaseChange, attachment};

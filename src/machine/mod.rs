@@ -11,10 +11,11 @@
 //! | `command`, `codec`, `snapshot` | commands, responses and their encodings |
 //! | `tables`, `reference`, `counts` | the storage interface, its plainest engine, and fast counts of ranges |
 //! | `index` | rows whose values an engine stores apart |
-//! | `check`, `evaluate`, `journal`, `cost` | validate a command, evaluate it, derive its rows, and bound its memory |
+//! | `check`, `evaluate`, `effects`, `journal`, `cost` | validate a command, evaluate it, derive its rows, and bound its memory |
 //! | `removal` | finds the rows that a command will replace |
 //! | `level_1` | the commands that the store evaluates |
 //! | `meta`, `settings`, `region`, `history`, `leases` | the content of the tables |
+//! | `quotas`, `rate_limits` | the limits on the keys of a prefix, and on the requests of a client |
 //! | `replay`, `mirror` | repeat etcd's revisions: in a new store, and through the log |
 //! | [`watch`] | delivers events to watchers; it reads views and is not replicated |
 //! | `lock`, `lowering` | what a member proposes for locks and elections, and for a transaction at level 1; they are not replicated either |
@@ -28,7 +29,7 @@
 //! * Equal logs give equal responses and equal snapshots, however far each member has swept.
 //! * A read at revision R equals the fold of the log up to R.
 //! * A key is attached to at most one lease. That lease exists, and is the one in the key's record.
-//! * A refused command changes only the position and the session table.
+//! * A refused command changes only the position, the session table, and the count of writes over a quota.
 
 mod auth_error;
 mod check;
@@ -37,6 +38,7 @@ mod command;
 mod compat;
 mod cost;
 mod counts;
+mod effects;
 mod evaluate;
 mod history;
 mod index;
@@ -47,6 +49,8 @@ pub(crate) mod lock;
 pub(crate) mod lowering;
 mod meta;
 mod mirror;
+mod quotas;
+mod rate_limits;
 mod reference;
 mod region;
 mod removal;
@@ -60,6 +64,8 @@ mod tables;
 mod takeover_error;
 pub mod watch;
 
+use alloc::boxed::Box;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::marker::PhantomData;
 
@@ -68,13 +74,16 @@ pub use self::check::check_txn;
 pub(crate) use self::codec::{Decoded, is_renewal, raised_level, read_lease_command};
 #[cfg(feature = "server")]
 pub(crate) use self::command::txn_bytes;
-pub use self::command::{Command, Op, OpOutcome, Outcome, Refusal, Response, Txn, TxnOutcome, for_each_op};
+pub use self::command::{
+    Command, LimitChange, Op, OpOutcome, Outcome, Refusal, Response, Txn, TxnOutcome, for_each_op,
+};
 pub(crate) use self::command::{KeyUse, outcomes_bytes};
 use self::cost::Budget;
 #[cfg(feature = "server")]
 pub(crate) use self::cost::KEY_UNIT_BYTES;
 pub use self::counts::Counts;
-pub(crate) use self::evaluate::{Effects, Evaluation};
+pub(crate) use self::effects::Effects;
+pub(crate) use self::evaluate::Evaluation;
 pub use self::evaluate::{Halt, evaluate_txn};
 pub(crate) use self::history::{ChangeId, changes};
 pub use self::history::{Event, count_at, range_at, read_at};
@@ -89,6 +98,13 @@ pub use self::meta::{Level, Meta, members_digest};
 #[cfg(feature = "server")]
 pub(crate) use self::mirror::FOREIGN_REVISION_MAX;
 pub(crate) use self::mirror::Mirror;
+use self::quotas::QuotaIndex;
+#[cfg(feature = "server")]
+pub(crate) use self::quotas::is_quota_row;
+pub use self::quotas::{Excess, Mode, Quota, QuotaState, QuotaUsage, Resource, recount_quotas};
+#[cfg(feature = "server")]
+pub(crate) use self::rate_limits::RATE_LIMITS_ROW;
+pub use self::rate_limits::{Principal, RateLimit};
 pub use self::reference::ReferenceEngine;
 pub use self::region::{InvalidRegion, Region};
 pub(crate) use self::removal::{Place, Removal};
@@ -118,6 +134,8 @@ pub struct Machine<E = ReferenceEngine, R = Shipped> {
     /// The changes of leases since the last [`Report`]. `None` means that the next report lists all leases.
     lease_changes: Option<Vec<LeaseChange>>,
     sweep: Option<UnfinishedSweep>,
+    /// A cache, which is checked against the engine before each use.
+    quotas: Option<Arc<QuotaIndex>>,
     rules: PhantomData<R>,
 }
 
@@ -147,13 +165,15 @@ pub struct Report {
     pub lists_all_leases: bool,
     /// Whether the store follows etcd, which then decides when leases expire and when history is compacted.
     pub is_mirror: bool,
+    /// Whether a quota needs a [`Command::CountQuota`].
+    pub is_counting: bool,
 }
 
 impl<E: TableEngine, R: Rules> Machine<E, R> {
     /// Opens a state machine with the content of `engine`.
     #[must_use]
     pub fn open(engine: E) -> Self {
-        Machine { engine, lease_changes: None, sweep: None, rules: PhantomData }
+        Machine { engine, lease_changes: None, sweep: None, quotas: None, rules: PhantomData }
     }
 
     /// The engine, which is also a view of the latest state.
@@ -182,7 +202,8 @@ impl<E: TableEngine, R: Rules> Machine<E, R> {
     pub fn apply(&mut self, id: EntryId, command: &Bytes) -> Result<Response, ApplyError> {
         let command = Decoded::of_entry(command).map_err(ApplyError::Undecodable)?;
         let (response, effects) = self.evaluate(id, &command).map_err(ApplyError::Engine)?;
-        self.commit(id, effects).map(|()| response).map_err(ApplyError::Engine)
+        let refusal = self.commit(id, effects).map_err(ApplyError::Engine)?;
+        Ok(refusal.unwrap_or(response))
     }
 
     /// Returns the response to the command of entry `id`, and what the command changes.
@@ -217,7 +238,7 @@ impl<E: TableEngine, R: Rules> Machine<E, R> {
         };
 
         let (outcome, effects) = match evaluated {
-            Ok(outcome) => (outcome, evaluation.finish()),
+            Ok(outcome) => (outcome, Effects { is_of_client: true, ..evaluation.finish() }),
             // A refused command changes nothing, so what it has done so far is dropped.
             Err(Halt::Refused(refusal)) => (Outcome::Refused(refusal), Effects::of_rows(&self.engine, [])),
             Err(Halt::Engine(error)) => return Err(error),
@@ -226,8 +247,16 @@ impl<E: TableEngine, R: Rules> Machine<E, R> {
     }
 
     /// Makes `effects` the result of entry `id`, in one batch. Panics unless that entry follows the last applied one.
-    pub(crate) fn commit(&mut self, id: EntryId, effects: Effects) -> Result<(), EngineError> {
-        let Effects { first_put, changes, mut rows, leases, sessions, note, revision } = effects;
+    ///
+    /// The quotas are charged here, so that no change of a key escapes them. If one refuses the entry, the effects are
+    /// dropped, and the result is the response that replaces the evaluated one.
+    pub(crate) fn commit(
+        &mut self,
+        id: EntryId,
+        mut effects: Effects,
+    ) -> Result<Option<Response>, EngineError> {
+        let excess = self.charge_quotas(&mut effects)?;
+        let Effects { first_put, changes, mut rows, leases, sessions, note, revision, .. } = effects;
         leases::count_keys(&self.engine, &mut rows)?;
         assert!(revision >= self.engine.position().revision, "entry {id} lowers the revision");
 
@@ -244,7 +273,15 @@ impl<E: TableEngine, R: Rules> Machine<E, R> {
         if let Some(unreported) = &mut self.lease_changes {
             unreported.extend(leases);
         }
-        Ok(())
+        Ok(excess.map(|excess| Response { revision, outcome: Outcome::OverQuota(Box::new(excess)) }))
+    }
+
+    fn charge_quotas(&mut self, effects: &mut Effects) -> Result<Option<Excess>, EngineError> {
+        if effects.keys().next().is_none() {
+            return Ok(None);
+        }
+        QuotaIndex::refresh(&mut self.quotas, &self.engine)?;
+        self.quotas.as_ref().map_or(Ok(None), |quotas| quotas.charge::<R>(&self.engine, effects))
     }
 
     /// Removes the rows of up to `budget` changes that a compaction at `compacted` has made obsolete. Returns whether
@@ -289,7 +326,17 @@ impl<E: TableEngine, R: Rules> Machine<E, R> {
         let revision = self.engine.position().revision;
         let usage = self.engine.usage();
         let settings = Settings::of(&self.engine)?;
-        Ok(Some(Report { meta, settings, revision, usage, leases, lists_all_leases, is_mirror: false }))
+        let is_counting = quotas::is_counting(&self.engine)?;
+        Ok(Some(Report {
+            meta,
+            settings,
+            revision,
+            usage,
+            leases,
+            lists_all_leases,
+            is_mirror: false,
+            is_counting,
+        }))
     }
 
     /// Encodes a snapshot in memory. Servers stream theirs with [`write_snapshot`].
@@ -312,6 +359,7 @@ impl<E: TableEngine, R: Rules> Machine<E, R> {
         );
         self.lease_changes = None;
         self.sweep = None;
+        self.quotas = None;
         snapshot.install::<R>(&mut self.engine)
     }
 }

@@ -7,7 +7,7 @@ use super::tables::Table;
 use crate::kv::Revision;
 use crate::raft::{Index, Term};
 
-/// The rules of history, watches, leases and levels. Implementations have zero size. Numbers name issues of etcd.
+/// The rules of history, watches, leases, quotas and levels. Implementations have zero size. Numbers name issues of etcd.
 pub trait Rules: Clone + Copy + Debug + Default + Eq + Ord + Hash {
     /// Whether a `Raise` counts. The metadata must be as the leader saw it: a member may have been added or rolled back.
     fn raise_is_current(seen: u32, digest: u32) -> bool {
@@ -77,6 +77,21 @@ pub trait Rules: Clone + Copy + Debug + Default + Eq + Ord + Hash {
     /// Whether a `Tick` counts. Two leaders may both propose the same one.
     fn tick_is_current(seen: u64, ticks: u64) -> bool {
         seen == ticks
+    }
+
+    /// Whether a quota may refuse an entry. A link or a takeover repeats writes that were acknowledged elsewhere.
+    fn quota_limits(is_of_client: bool) -> bool {
+        is_of_client
+    }
+
+    /// Whether a write exceeds a limit of a quota. One that adds nothing passes, even if the usage is above the limit.
+    fn exceeds_quota(limit: u64, used: u64, added: i64) -> bool {
+        added > 0 && used.saturating_add_signed(added) > limit
+    }
+
+    /// Whether the count of a new quota has passed a key. A later step sees the key at which it goes on.
+    fn quota_has_counted(key: &[u8], uncounted: &[u8]) -> bool {
+        key < uncounted
     }
 
     /// Whether a watcher gets an event. A watch may start in the future (20221).

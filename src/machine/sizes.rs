@@ -61,6 +61,14 @@ pub struct Sizes {
     pub unconverted_bytes_max: u64,
     /// How many bytes of previous values a pass of a server's watchers reads from disk. Streams read the rest. At least 0.
     pub previous_bytes_max: usize,
+    /// How many quotas a cluster can have, and how many rate limits. At least 0.
+    pub rules_max: usize,
+    /// How many quotas share a row for their usage. This is part of the stored format. At least 1.
+    pub quotas_per_page: usize,
+    /// How many existing keys one entry counts for a new quota. At least 1.
+    pub counted_keys_per_step: usize,
+    /// Such a step also ends once it has counted this many bytes. At least 1.
+    pub counted_bytes_per_step: u64,
 }
 
 impl Sizes {
@@ -92,6 +100,10 @@ impl Sizes {
         apart_bytes_min: 512,
         unconverted_bytes_max: 4 << 20,
         previous_bytes_max: 16 << 20,
+        rules_max: 1024,
+        quotas_per_page: 32,
+        counted_keys_per_step: 4096,
+        counted_bytes_per_step: 16 << 20,
     };
 }
 

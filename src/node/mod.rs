@@ -43,6 +43,7 @@ pub(crate) mod etcd;
 mod group;
 mod instruments;
 pub(crate) mod integrity;
+mod limits;
 pub mod membership;
 pub mod metrics;
 pub(crate) mod monitor;

@@ -17,6 +17,7 @@
 //! | [`freshness`] | whether a member may answer without asking its leader |
 //! | [`access`] | who may call a method, and which accounts decide that |
 //! | [`quota`] | whether a put fits |
+//! | [`rates`] | whether a request is within the rate limit of its client |
 
 pub mod access;
 pub(crate) mod archive;
@@ -27,6 +28,7 @@ pub mod directory;
 pub mod flusher;
 pub mod freshness;
 pub mod quota;
+pub mod rates;
 pub mod reads;
 pub mod routing;
 pub mod store;

@@ -20,3 +20,6 @@ pub(crate) const SNAPSHOT_FORMAT: &str = "dkv-snapshot-format";
 
 /// In the response to a write of a replicated key, its stamp: `TIME.ORIGIN`, both in decimal.
 pub(crate) const STAMP: &str = "dkv-stamp";
+
+/// In an error, the rule that has refused the request: `quota`, or the kind of a rate limit's principal.
+pub(crate) const REFUSED_BY: &str = "dkv-refused-by";

@@ -12,6 +12,7 @@
 #[allow(dead_code, missing_docs, unreachable_pub, reason = "the generator treats all definitions alike")]
 mod generated;
 mod groups;
+mod limits;
 pub(crate) mod metadata;
 pub(crate) mod sentences;
 mod version;
@@ -42,6 +43,7 @@ pub(crate) use self::version::EtcdVersion;
 pub(crate) mod dkv {
     pub(crate) use super::generated::diagnostics::*;
     pub(crate) use super::generated::geo::*;
+    pub(crate) use super::generated::limits::*;
     pub(crate) use super::generated::settings::*;
     pub(crate) use super::generated::shards::change_request::Action;
     pub(crate) use super::generated::shards::*;

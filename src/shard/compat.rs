@@ -15,5 +15,5 @@ pub fn apply<R: Rules, E: TableEngine, M: machine::Rules>(
     command: &Command,
 ) -> Result<Reply, EngineError> {
     let (reply, effects) = evaluate::<R>(machine.engine(), id, command)?;
-    machine.commit(id, effects).map(|()| reply)
+    machine.commit(id, effects).map(|_| reply)
 }

@@ -51,6 +51,7 @@ mod oracle;
 #[doc(hidden)]
 pub mod permissions;
 pub mod plan;
+pub mod quotas;
 pub mod replay;
 mod requests;
 mod schedule;

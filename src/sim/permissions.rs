@@ -298,9 +298,9 @@ fn of_command(command: &machine::Command) -> Option<Requirements> {
         Grant { .. } => vec![],
         Revoke(id) => vec![Requirement::LeaseKeys(Access::Write, *id)],
         Configure(machine::Setting::EntryLimits(_)) => return None,
-        Configure(_) => vec![Requirement::Root],
+        Configure(_) | Limit(_) => vec![Requirement::Root],
         Raise { .. } | Compact(_) | Renew(_) | Expire { .. } | Tick(_) => return None,
-        ReadLease { .. } | ReleaseReadLease(_) => return None,
+        ReadLease { .. } | ReleaseReadLease(_) | CountQuota => return None,
     })
 }
 

@@ -45,7 +45,9 @@ variants! {
     auth::Caller: Anonymous InvalidToken Token Certificate;
     geo::Command: Write Identify Link Unlink Forget Merge Tidy;
     kv::Op: NoOp Put Del Txn OpenSession CloseSession Note;
-    machine::Command: Store Raise Put Txn Compact Grant Revoke Renew Expire Tick Configure ReadLease ReleaseReadLease;
+    machine::Command: Store Raise Put Txn Compact Grant Revoke Renew Expire Tick Configure ReadLease ReleaseReadLease
+        Limit CountQuota;
+    machine::LimitChange: SetQuota RemoveQuota SetRate RemoveRate;
     machine::Op: Range Put Delete Txn;
     machine::Setting: AutoReplace DeadAfterMillis OpenJoin LeaderRegion ReadLeaseMillis EntryLimits;
     shard::Change: Found AddGroup RemoveGroup MoveSlots MoveReplica Rebalance Switch EndMove Settle Retire Start Lose

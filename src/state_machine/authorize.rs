@@ -63,9 +63,9 @@ fn need_of_machine(command: &machine::Command) -> Option<Need<'_>> {
         Revoke(id) => Some(Need::Lease(Access::Write, *id)),
         // The leader sets these limits by itself.
         Configure(machine::Setting::EntryLimits(_)) => None,
-        Configure(_) => Some(Need::Root),
+        Configure(_) | Limit(_) => Some(Need::Root),
         Raise { .. } | Compact(_) | Renew(_) | Expire { .. } | Tick(_) => None,
-        ReadLease { .. } | ReleaseReadLease(_) => None,
+        ReadLease { .. } | ReleaseReadLease(_) | CountQuota => None,
     }
 }
 

@@ -10,7 +10,7 @@
 //! 1. **Decode** the entry into a command, its caller and its proposer's clock (`command`).
 //! 2. **Authorize** the caller against the accounts as they are at this point of the log (`authorize`).
 //! 3. **Evaluate** the command in the part that owns it. A part only reads. It returns a reply and the changes to make.
-//! 4. **Commit** those changes.
+//! 4. **Commit** those changes, unless they exceed the quota of a prefix.
 //!
 //! A [`Proposal`] is the other end: it encodes an entry, and takes the typed reply out of the [`Response`].
 //!
@@ -77,8 +77,8 @@ impl<E: TableEngine, R: Rules> StateMachine<E, R> {
             }
             Payload::Noop | Payload::Configuration(_) => (None, Effects::of_rows(self.engine(), [])),
         };
-        self.machine.commit(entry.id, effects).map_err(ApplyError::Engine)?;
-        Ok(response)
+        let refusal = self.machine.commit(entry.id, effects).map_err(ApplyError::Engine)?;
+        Ok(refusal.map(Response::Machine).or(response))
     }
 
     /// Decodes, authorizes and evaluates the command of entry `id`.

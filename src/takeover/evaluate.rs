@@ -34,6 +34,7 @@ pub(crate) fn is_local_write(command: &Decoded<'_>) -> bool {
         // A compaction changes no key, and a cluster that runs out of space needs it.
         Compact(_) => false,
         Raise { .. } | Tick(_) | Configure(_) | ReadLease { .. } | ReleaseReadLease(_) => false,
+        Limit(_) | CountQuota => false,
     }
 }
 

@@ -31,7 +31,7 @@ const COPY: [&str; 10] = [
 ];
 
 /// The messages that commands print as JSON.
-const SERIALIZED: [&str; 13] = [
+const SERIALIZED: [&str; 14] = [
     "BackupStatus",
     "CancellationReport",
     "ClusterReport",
@@ -41,6 +41,7 @@ const SERIALIZED: [&str; 13] = [
     "LinkStatus",
     "MoveReport",
     "PrefixStatus",
+    "Principal",
     "ReplicaReport",
     "ReplicaState",
     "TakeoverCheck",

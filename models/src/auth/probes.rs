@@ -61,6 +61,7 @@ const COMPARES: &[&str] = &[
 
 const COMMANDS: &[&str] = &[
     "[raise|compact 2|grant 3|revoke 1|revoke 2|revoke 9|renew 1|expire 1 of 3|tick|set open-join on]",
+    "[quota a keys 1|unquota a|limit app 1|unlimit app|count]",
     "[read-lease|release|noop|note|open|close 1|new put a|txn put a|put a|delete a|old txn put a]",
 ];
 

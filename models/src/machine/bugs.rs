@@ -39,6 +39,15 @@ bugs! {
     BucketMissesDelete "bucket-misses-delete"
         "A delete does not lower the count of its bucket."
         in "counts", breaks counts_match;
+    QuotaCountsTwice "quota-counts-twice"
+        "A write counts at the key where the count of a new quota goes on."
+        in "quota-counts", breaks usage_equals_recount;
+    QuotaRefusesDelete "quota-refuses-delete"
+        "A prefix above its quota refuses a write that shrinks it."
+        in "quota-writes", breaks refusals_are_exact | rules_match;
+    QuotaRefusesLink "quota-refuses-link"
+        "A quota refuses the writes that a link has brought."
+        in "quota-links", breaks refusals_are_exact;
     SweepTakesCompacted "sweep-takes-compacted"
         "The sweep also removes the events of the compacted revision (18089, 19179)."
         in "watch-compaction", breaks no_gap | atomic | everything_is_delivered;
@@ -110,6 +119,19 @@ impl Rules for Injected {
 
     fn revoke_takes_one_revision() -> bool {
         !is(MachineBug::RevokeKeyByKey) && Shipped::revoke_takes_one_revision()
+    }
+
+    fn quota_limits(is_of_client: bool) -> bool {
+        is(MachineBug::QuotaRefusesLink) || Shipped::quota_limits(is_of_client)
+    }
+
+    fn exceeds_quota(limit: u64, used: u64, added: i64) -> bool {
+        (is(MachineBug::QuotaRefusesDelete) && used.saturating_add_signed(added) > limit)
+            || Shipped::exceeds_quota(limit, used, added)
+    }
+
+    fn quota_has_counted(key: &[u8], uncounted: &[u8]) -> bool {
+        (is(MachineBug::QuotaCountsTwice) && key == uncounted) || Shipped::quota_has_counted(key, uncounted)
     }
 
     fn watcher_wants(event: Revision, next: Revision) -> bool {

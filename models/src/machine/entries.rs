@@ -226,7 +226,7 @@ impl EntriesModel {
     }
 
     /// Parses a step. A put writes the index of the last applied entry, so that all values differ.
-    fn input(&self, text: &str, engine: &ReferenceEngine) -> Input {
+    pub(super) fn input(&self, text: &str, engine: &ReferenceEngine) -> Input {
         let value = engine.position().applied.index.0.to_string();
         let encoded = |text| to_bytes(&script::command(text, &value));
         let of_link = |command: geo::Command| Input::Encoded(command.to_entry());

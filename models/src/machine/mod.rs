@@ -4,7 +4,7 @@
 //!
 //! | file | content |
 //! |---|---|
-//! | `history`, `counts`, `watch`, `fed`, `admission`, `entries` | the models |
+//! | `history`, `counts`, `watch`, `fed`, `admission`, `entries`, `quotas` | the models |
 //! | `entry`, `failing`, `released` | one step of `entries`; an engine that fails; the released functions that apply an entry |
 //! | `scenarios`, `script` | their bounds, and the notation of commands |
 //! | `account_changes`, `prepared` | the notation of changes of the accounts; the request that takes a lock |
@@ -25,6 +25,7 @@ mod failing;
 mod fed;
 mod history;
 pub(crate) mod prepared;
+mod quotas;
 mod reference;
 mod released;
 mod reports;
@@ -41,6 +42,7 @@ use self::counts::CountsModel;
 use self::entries::EntriesModel;
 use self::fed::FedModel;
 use self::history::HistoryModel;
+use self::quotas::QuotasModel;
 pub(crate) use self::reference::IN_MEMORY;
 use self::scenarios::Bounds;
 pub use self::scenarios::{SCENARIOS, Scenario};
@@ -75,6 +77,7 @@ impl Scenario {
             Bounds::Watch(setup) => watched(name, expected, None, watch, &|| WatchModel::new(setup, bug)),
             Bounds::Fed(setup) => watched(name, expected, None, watch, &|| FedModel::new(setup, bug)),
             Bounds::Entries(setup) => watched(name, expected, None, watch, &|| EntriesModel::new(setup)),
+            Bounds::Quotas(setup) => watched(name, expected, None, watch, &|| QuotasModel::new(setup, bug)),
             Bounds::Admission(length) => {
                 watched(name, expected, None, watch, &|| AdmissionModel::new(*length))
             }

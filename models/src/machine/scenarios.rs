@@ -5,7 +5,7 @@ use dkv::sim::variants::assert_all;
 
 use super::history::Logs;
 use super::watch::{Budget, Setup};
-use super::{entries, fed, script};
+use super::{entries, fed, quotas, script};
 use crate::configurations::counts::Pinned;
 
 #[derive(Debug)]
@@ -18,6 +18,7 @@ pub(super) enum Bounds {
     /// The number of requests.
     Admission(u8),
     Entries(entries::Setup),
+    Quotas(entries::Setup),
 }
 
 /// One of the models with its bounds.
@@ -403,21 +404,31 @@ const ENTRIES_OF_SHARDS: entries::Setup = entries::Setup {
     witnesses: &["request_meets_lock"],
 };
 
+const ENTRIES_OF_QUOTAS: entries::Setup = entries::Setup {
+    prefix: &["raise 4", "put a", "quota a keys 2", "limit ann 1"],
+    alphabet: &["[put ab|txn put ab, put ac|delete *|quota * keys 9|unquota a|count|unlimit ann]"],
+    length: 2,
+    witnesses: &["entry_is_refused"],
+};
+
 /// Panics unless the logs have every kind of command, operation and setting.
 pub(super) fn assert_complete() {
     let logs = SCENARIOS
         .iter()
         .filter_map(|it| if let Bounds::History(logs) = &it.bounds { Some(logs) } else { None });
     let texts = logs.flat_map(|logs| script::expand(&[logs.prefix, logs.alphabet].concat()));
+    let texts = texts.chain(script::expand(&[quotas::RULES.alphabet, quotas::COUNTS.alphabet].concat()));
     let commands = Vec::from_iter(texts.map(|text| script::command(text.trim_start_matches("invalid "), "")));
     let mut old = Vec::new();
     let mut ops = Vec::new();
     let mut settings = Vec::new();
+    let mut limits = Vec::new();
     for command in &commands {
         match command {
             Command::Store(command) => old.push(&command.op),
             Command::Txn(txn) => for_each_op(txn, &mut |op| ops.push(op)),
             Command::Configure(setting) => settings.push(setting),
+            Command::Limit(change) => limits.push(change),
             _ => {}
         }
     }
@@ -425,6 +436,7 @@ pub(super) fn assert_complete() {
     assert_all(old);
     assert_all(ops);
     assert_all(settings);
+    assert_all(limits);
 }
 
 /// All scenarios.
@@ -458,6 +470,12 @@ pub static SCENARIOS: &[Scenario] = &[
     quick("entries-users", (209, 315), Bounds::Entries(ENTRIES_OF_USERS)),
     quick("entries-links", (42, 42), Bounds::Entries(ENTRIES_OF_LINKS)),
     quick("entries-shards", (43, 64), Bounds::Entries(ENTRIES_OF_SHARDS)),
+    quick("entries-quotas", (41, 56), Bounds::Entries(ENTRIES_OF_QUOTAS)),
+    quick("quota-writes", (10_702, 14_220), Bounds::Quotas(quotas::WRITES)),
+    quick("quota-counts", (4_559, 5_913), Bounds::Quotas(quotas::COUNTS)),
+    quick("quota-levels", (3_468, 7_456), Bounds::Quotas(quotas::LEVELS)),
+    quick("quota-rules", (428, 1_092), Bounds::Quotas(quotas::RULES)),
+    quick("quota-links", (124, 168), Bounds::Quotas(quotas::LINKS)),
     deep("history-deep", (11_278, 36_038), Bounds::History(Logs { length: 5, ..HISTORY })),
     deep("leases-deep", (3_862, 13_314), Bounds::History(Logs { length: 4, ..LEASES })),
     deep("counts-deep", (4_980, 44_820), Bounds::Counts(9)),

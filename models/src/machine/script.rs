@@ -1,10 +1,12 @@
 //! The notation in which scenarios list commands, and counterexamples show them.
 //!
 //! ```text
-//! command      raise [3|stale] | compact REVISION | tick [COUNT] | set NAME VALUE | read-lease | release
+//! command      raise [3|4|stale] | compact REVISION | tick [COUNT] | set NAME VALUE | read-lease | release
 //!              | grant LEASE [for SECONDS] | revoke LEASE | renew LEASE… | expire (LEASE of INDEX)… [deposed]
 //!              | put… | delete… | new put… | txn TRANSACTION | old put… | old txn TRANSACTION
 //!              | noop | note | open | close SESSION | session SESSION SEQUENCE command
+//!              | quota PREFIX keys|bytes NUMBER [log] | unquota PREFIX | count | limit CLIENT WRITES | unlimit CLIENT
+//! CLIENT       USER | cn=NAME | ADDRESS | default
 //! TRANSACTION  [if COMPARE and COMPARE… then] OPERATION, OPERATION… [else OPERATION, OPERATION…]
 //! OPERATION    put KEY [lease LEASE] [prev] [same-value] [same-lease] | delete KEYS [prev]
 //!              | get KEYS [at REVISION] [limit NUMBER] [count] [keys] | (TRANSACTION)
@@ -21,7 +23,8 @@ use dkv::kv::{
     SimpleOp, Target, TxnOp,
 };
 use dkv::machine::{
-    Command, EntryLimits, Level, Op, ReferenceEngine, Response, Setting, Txn, members_digest,
+    Command, EntryLimits, Level, LimitChange, Mode, Op, Principal, Quota, RateLimit, ReferenceEngine,
+    Response, Setting, Txn, members_digest,
 };
 use dkv::raft::{Entry, EntryId, Index, NodeId, Payload, Term};
 use dkv::state_machine::{Proposal, RuleSet, StateMachine};
@@ -174,6 +177,37 @@ fn setting(name: &str, value: &str) -> Setting {
     }
 }
 
+fn principal(text: &str) -> Principal {
+    match (text.parse(), text.strip_prefix("cn=")) {
+        (Ok(address), _) => Principal::Address(address),
+        (_, Some(name)) => Principal::Certificate(name.to_owned()),
+        _ if text == "default" => Principal::Default,
+        _ => Principal::User(text.to_owned()),
+    }
+}
+
+/// The prefix `*` is the empty one.
+fn limit_change(words: &[&str]) -> LimitChange {
+    let prefix = words[1].trim_end_matches('*').into();
+    let mode = if words.ends_with(&["log"]) { Mode::LogOnly } else { Mode::Enforce };
+    match *words {
+        ["quota", _, "keys", limit, ..] => {
+            LimitChange::SetQuota(Quota::new(prefix, Some(number(limit)), None, mode))
+        }
+        ["quota", _, "bytes", limit, ..] => {
+            LimitChange::SetQuota(Quota::new(prefix, None, Some(number(limit)), mode))
+        }
+        ["unquota", _] => LimitChange::RemoveQuota(prefix),
+        ["limit", client, writes] => {
+            let mut limit = RateLimit::new(principal(client), mode);
+            limit.writes = Some(number(writes));
+            LimitChange::SetRate(limit)
+        }
+        ["unlimit", client] => LimitChange::RemoveRate(principal(client)),
+        _ => panic!("unknown change of a limit {words:?}"),
+    }
+}
+
 /// Parses a command. Its puts write `value`.
 pub(crate) fn command(text: &str, value: &str) -> Command {
     let words = Vec::from_iter(text.split(' '));
@@ -183,6 +217,7 @@ pub(crate) fn command(text: &str, value: &str) -> Command {
     match words[..] {
         ["raise"] => Command::Raise { level: Level::HISTORY, digest },
         ["raise", "3"] => Command::Raise { level: Level::QUEUES, digest },
+        ["raise", "4"] => Command::Raise { level: Level::EPOCHS, digest },
         ["raise", "stale"] => Command::Raise { level: Level::HISTORY, digest: !digest },
         ["compact", revision] => Command::Compact(Revision(number(revision))),
         ["grant", id] => Command::Grant { id: lease(id), ttl_seconds: 10 },
@@ -196,6 +231,8 @@ pub(crate) fn command(text: &str, value: &str) -> Command {
         ["tick"] => Command::Tick(0),
         ["tick", count] => Command::Tick(number(count)),
         ["set", name, value] => Command::Configure(setting(name, value)),
+        ["quota" | "unquota" | "limit" | "unlimit", ..] => Command::Limit(limit_change(&words)),
+        ["count"] => Command::CountQuota,
         ["read-lease"] => Command::ReadLease { term: TERM, millis: 100 },
         ["release"] => Command::ReleaseReadLease(TERM),
         ["txn", ..] => Command::Txn(txn(&after(1), value)),

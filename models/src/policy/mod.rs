@@ -23,6 +23,7 @@ mod fixtures;
 mod flusher;
 mod footprints;
 mod freshness;
+mod rates;
 mod routing;
 mod space;
 mod store;
@@ -64,5 +65,8 @@ pub static CHECKS: &[Check] = &[
     check("access", 1_008, access::methods),
     check("reads", 8_104, access::reads),
     check("quota", 1_296, space::quotas),
+    check("rates", 42_252, rates::buckets),
+    check("rate-precedence", 5_000, rates::precedence),
+    check("rate-table", 6, rates::crowds),
     check("conversion", 1_024, space::conversions),
 ];

@@ -99,7 +99,7 @@ fn check_local_writes(store: &Store) -> Checked {
     for write in writes {
         ensure!(one_store_takes_writes, is_refused(&write) == is_mirror, "the entry {write:?} is misjudged");
     }
-    for text in ["noop", "note", "compact 1", "tick", "token-key k"] {
+    for text in ["noop", "note", "compact 1", "tick", "token-key k", "quota * keys 0", "count"] {
         ensure!(refusals_match, !is_refused(&entry(text)), "`{text}` is refused");
     }
     Ok(())

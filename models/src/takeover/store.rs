@@ -7,13 +7,14 @@ use dkv::auth::Caller;
 use dkv::codec::to_bytes;
 use dkv::kv::{Key, KeyRange, LeaseId, Members, Record, Revision, View};
 use dkv::machine::{self, Lease, Level, Meta, ReferenceEngine, Refusal, Sizes, Table, Tables};
+use dkv::sim::quotas::check_usage;
 use dkv::state_machine::{Proposal, RuleSet, StateMachine};
 use dkv::takeover::{self, Command, Source};
 use dkv::{auth, geo, shard};
 
 use super::bugs::Injected;
 use crate::machine::IN_MEMORY;
-use crate::machine::script::entry_after;
+use crate::machine::script::{self, entry_after};
 
 type Rules = RuleSet<machine::Shipped, auth::Shipped, geo::Shipped, shard::Shipped, Injected>;
 
@@ -43,11 +44,14 @@ impl Hash for Store {
 }
 
 impl Store {
-    /// An empty store.
+    /// An empty store. From level 4 on it has a quota, which must count the keys that a takeover changes.
     pub(super) fn new(level: Level, sizes: Sizes) -> Store {
         let mut store = Store { machine: StateMachine::open(ReferenceEngine::with_sizes(sizes)) };
         let digest = machine::members_digest(&Members::default());
         store.apply(&to_bytes(&machine::Command::Raise { level, digest })).expect("a raise is never refused");
+        if level >= Level::EPOCHS {
+            store.apply(&to_bytes(&script::command("quota * keys 99", ""))).expect("the level has quotas");
+        }
         store
     }
 
@@ -58,7 +62,10 @@ impl Store {
     }
 
     pub(super) fn execute(&mut self, command: &Command) -> Result<(), Refusal> {
-        self.apply(&command.entry(self.view(), &Caller::Anonymous, u64::default).expect(IN_MEMORY))
+        let reply =
+            self.apply(&command.entry(self.view(), &Caller::Anonymous, u64::default).expect(IN_MEMORY));
+        check_usage(self.view()).expect("the quota counts the keys of etcd");
+        reply
     }
 
     pub(super) fn view(&self) -> &ReferenceEngine {

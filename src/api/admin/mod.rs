@@ -2,5 +2,6 @@
 
 pub(crate) mod breakdown;
 pub(crate) mod diagnostics;
+pub(super) mod limits;
 pub(crate) mod settings;
 pub(crate) mod shards;

@@ -2,6 +2,7 @@
 //! exact text.
 
 pub(crate) mod auth;
+pub(crate) mod rules;
 pub(crate) mod shards;
 pub(crate) mod takeover;
 
@@ -9,7 +10,7 @@ use tonic::{Code, Status};
 
 use super::limits::{EXTRA_VISITS_MAX, FREE_VISITS, LISTED_KEY_BYTES, REPLY_BYTES_MAX};
 use crate::kv::{EngineError, Refusal};
-use crate::machine::{EntryLimits, KEY_UNIT_BYTES};
+use crate::machine::{EntryLimits, KEY_UNIT_BYTES, Sizes};
 use crate::node::membership::MembershipError;
 use crate::node::metrics::integrity::{Corrupt, REMEDY};
 use crate::node::storage::engine::is_ended_read;
@@ -250,6 +251,13 @@ pub(crate) fn refused_entry(refusal: machine::Refusal, limits: EntryLimits) -> S
         machine::Refusal::LeaseNotFound => lease_not_found(),
         machine::Refusal::LeaseExists => Status::failed_precondition("etcdserver: lease already exists"),
         machine::Refusal::InvalidTtl => Status::out_of_range("etcdserver: too large lease TTL"),
+        machine::Refusal::TooManyRules => Status::resource_exhausted(format!(
+            "a cluster can have at most {0} quotas and {0} rate limits: remove one first",
+            Sizes::PRODUCTION.rules_max
+        )),
+        machine::Refusal::RuleNotFound => {
+            Status::not_found("there is no such rule: `dkv quota list` and `dkv limit list` show all")
+        }
         machine::Refusal::TooManyKeys => Status::resource_exhausted(format!(
             "this request would delete more than {removed_keys} keys, so nothing was written: delete smaller ranges. \
                  A key above {KEY_UNIT_BYTES} bytes counts as several"

@@ -103,6 +103,13 @@ pub(crate) fn no_leases() -> Status {
     )
 }
 
+pub(crate) fn no_quotas() -> Status {
+    Status::unimplemented(
+        "a sharded cluster has no quotas by prefix: the keys of a prefix are spread over all groups, and no group \
+         knows their total. `dkv limit` can limit the rates of a client",
+    )
+}
+
 pub(crate) fn no_range_stream() -> Status {
     Status::unimplemented("a sharded cluster does not serve RangeStream: use Range with a limit")
 }

@@ -15,9 +15,11 @@ use super::counters::Calls;
 use super::reply::Reply;
 use super::retries::Retries;
 use super::trace::Trace;
+use crate::api::errors;
 use crate::api::member::caller;
 use crate::api::observe::{Ending, Origin, Span};
 use crate::proto::method;
+use crate::tls::ClientName;
 
 pub(crate) struct Call {
     pub(crate) trace: Arc<Trace>,
@@ -27,6 +29,7 @@ pub(crate) struct Call {
     timeout: Option<Duration>,
     /// The status code and the error message.
     outcome: Option<(Code, String)>,
+    is_refused: bool,
     revision: Option<i64>,
     pub(crate) retries: Retries,
 }
@@ -34,7 +37,8 @@ pub(crate) struct Call {
 impl Call {
     pub(crate) fn begin<B>(calls: &Arc<Calls>, request: &Request<B>, share: &Share, is_unary: bool) -> Call {
         let path = request.uri().path();
-        let origin = Origin { address: share.address, caller: caller::identified() };
+        let certificate = request.extensions().get().map(|ClientName(name)| Arc::clone(name));
+        let origin = Origin { address: share.address, caller: caller::identified(), certificate };
         let version = ClientVersion::of(request.headers());
         let trace = Arc::new(Trace::begin(calls, path, version, origin, is_unary));
         let timeout = request.headers().get("grpc-timeout");
@@ -46,6 +50,7 @@ impl Call {
             start: Instant::now(),
             timeout,
             outcome: None,
+            is_refused: false,
             revision: None,
         }
     }
@@ -75,6 +80,7 @@ impl Call {
     }
 
     pub(crate) fn end(mut self, error: Option<&Status>) {
+        self.is_refused = error.is_some_and(errors::rules::is_refusal);
         self.outcome =
             Some(error.map_or((Code::Ok, String::new()), |it| (it.code(), it.message().to_owned())));
     }
@@ -87,7 +93,13 @@ impl Drop for Call {
         let cancelled = || if timed_out() { Code::DeadlineExceeded } else { Code::Cancelled };
         let (code, error) =
             self.outcome.as_ref().map_or_else(|| (cancelled(), ""), |(code, error)| (*code, error));
-        let ending = Ending { code, error, duration: self.start.elapsed(), revision: self.revision };
+        let ending = Ending {
+            code,
+            error,
+            is_refused: self.is_refused,
+            duration: self.start.elapsed(),
+            revision: self.revision,
+        };
         if let Some(span) = self.span.take() {
             span.end(&self.trace.request(), &ending);
         }

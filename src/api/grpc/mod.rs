@@ -16,6 +16,7 @@ pub(crate) mod retries;
 pub(crate) mod sender;
 pub(crate) mod series;
 pub(crate) mod stream;
+pub(crate) mod throttle;
 pub(crate) mod trace;
 pub(crate) mod walk;
 
@@ -31,7 +32,7 @@ use hyper::body::{Bytes, Incoming};
 use prost::Message;
 use tokio::runtime::Handle;
 use tokio::task::spawn_blocking;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tonic::Status;
 use tonic::body::Body;
 
@@ -176,7 +177,7 @@ impl Intake {
         error.into_http()
     }
 
-    /// Reads the only message of a call, and checks that the caller may use the method.
+    /// Reads the only message of a call, and checks that the caller may use the method and is within its rate limit.
     pub(crate) async fn read_in_time<I: Bounded>(
         &self,
         body: RequestBody,
@@ -188,7 +189,16 @@ impl Intake {
             .map_err(|_| errors::request_late())?;
         let decoded = read.and_then(|(bytes, held)| Ok((message::<I>(&bytes)?, held)))?;
         trace.describe(&decoded.0);
-        caller::admit().await.map(|()| decoded)
+        let authorized = caller::admit().await;
+        if let Some(doubt) = throttle::check(trace, authorized.is_ok())?
+            && let Err(refusal) = Box::pin(throttle::resolve(trace, doubt, authorized.is_ok())).await
+        {
+            drop(decoded);
+            Box::pin(sleep(throttle::REFUSAL_DELAY)).await;
+            // A client with an expired token must learn of that, so that it logs in again.
+            return authorized.and(Err(refusal));
+        }
+        authorized.map(|()| decoded)
     }
 
     /// The bytes of a request, and their part of the memory for requests.

@@ -44,7 +44,11 @@ impl Bounded for dkv::FinishRequest {}
 impl Bounded for dkv::ForgetRequest {}
 impl Bounded for dkv::GeoStatusRequest {}
 impl Bounded for dkv::NamedValue {}
+impl Bounded for dkv::Principal {}
 impl Bounded for dkv::PullRequest {}
+impl Bounded for dkv::Quota {}
+impl Bounded for dkv::RateLimit {}
+impl Bounded for dkv::RemoveQuotaRequest {}
 impl Bounded for dkv::StampsRequest {}
 impl Bounded for dkv::TopRequest {}
 impl Bounded for dkv::UnlinkRequest {}

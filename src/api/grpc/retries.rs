@@ -47,7 +47,8 @@ impl Retries {
         let is = |error: fn() -> Status| status.message() == error().message();
         let would_give_up = match self {
             Retries::Write => false,
-            Retries::Read => is(errors::too_many),
+            // Each retry of a client that is over its rate would add to the load.
+            Retries::Read => is(errors::too_many) && !errors::rules::is_refusal(&status),
             // Another member can take over from a corrupt one.
             Retries::Stream if is(errors::no_leader) || status.code() == Code::DataLoss => true,
             Retries::Login if status.code() == Code::Unavailable => true,

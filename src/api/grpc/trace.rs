@@ -8,7 +8,9 @@ use tonic::Status;
 
 use super::client_version::ClientVersion;
 use super::counters::{Calls, Method};
+use crate::api::member::rates::Meter;
 use crate::api::observe::{Described, Ending, Origin, Request, Subject};
+use crate::machine::RateLimit;
 
 static NO_SUBJECT: Subject = Subject::NONE;
 
@@ -21,6 +23,8 @@ pub(crate) struct Trace {
     subject: OnceLock<Subject>,
     received_bytes: AtomicU64,
     sent_bytes: AtomicU64,
+    /// Present if the replies count against a rate limit.
+    pub(super) meter: OnceLock<Meter>,
 }
 
 impl Trace {
@@ -40,6 +44,7 @@ impl Trace {
             subject: Default::default(),
             received_bytes: Default::default(),
             sent_bytes: Default::default(),
+            meter: Default::default(),
         }
     }
 
@@ -55,6 +60,9 @@ impl Trace {
     pub(super) fn count_sent(&self, bytes: usize) {
         self.calls.sent_bytes.add(bytes as u64);
         self.sent_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+        if let Some(meter) = self.meter.get() {
+            meter.charge(bytes as u64);
+        }
         if !self.is_unary {
             let traffic = Request { received_bytes: 0, sent_bytes: bytes as u64, ..self.request() };
             self.calls.observers.samples.count(&traffic, 0, None);
@@ -82,8 +90,12 @@ impl Trace {
     pub(crate) fn report_denial(&self, status: &Status) {
         let code = status.code();
         let error = status.message();
-        let ending = Ending { code, error, duration: Duration::ZERO, revision: None };
+        let ending = Ending { code, error, is_refused: false, duration: Duration::ZERO, revision: None };
         self.calls.observers.ended(&self.request(), &ending);
+    }
+
+    pub(super) fn report_excess(&self, limit: &RateLimit) {
+        self.calls.observers.exceeded(&self.request(), limit);
     }
 
     pub(super) fn end(&self, ending: &Ending<'_>) {

@@ -110,6 +110,8 @@ pub(crate) async fn serve_on(
     spawn(Box::pin(async move { geo.start_links() }));
     let takeover = Arc::clone(&api.router.takeover);
     spawn(Box::pin(async move { takeover.start_tasks() }));
+    let router = Arc::clone(&api.router);
+    spawn(Box::pin(async move { router.limits.start_logging() }));
     let server = Arc::new(http_server(api.router.intake.limits));
     let mut closing = api.router.member.closing.subscribe();
     loop {

@@ -77,6 +77,11 @@ fn member_and_policy() -> Result<(Arc<Member>, Policy), Status> {
     with_context(|context| (Arc::clone(&context.member), context.policy)).ok_or_else(no_context)
 }
 
+/// Looks at the member that serves the current call.
+pub(crate) fn with_member<T>(look: impl FnOnce(&Member) -> T) -> Result<T, Status> {
+    with_context(|context| look(&context.member)).ok_or_else(no_context)
+}
+
 fn no_context() -> Status {
     Status::internal("the call has no caller")
 }
@@ -205,6 +210,11 @@ impl Member {
         // Another member may have acknowledged a grant that this one has yet to apply.
         Box::pin(self.catch_up()).await;
         require(&*self.client.latest(), need)
+    }
+
+    /// Whether this member's accounts accept the current caller as a user.
+    pub(crate) fn knows_caller(&self) -> bool {
+        require(&*self.client.latest(), Need::User).is_ok()
     }
 
     /// Fails if this member may deny the caller only because it lags. Clients do not retry a denied watcher.

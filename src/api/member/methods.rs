@@ -4,8 +4,8 @@
 
 use crate::policy::access::{Audience, Basis, Policy, Span};
 use crate::proto::method::{
-    auth, cluster, diagnostics, election, geo, health, kv, lease, lock, maintenance, settings, shards,
-    takeover, watch,
+    auth, cluster, diagnostics, election, geo, health, kv, lease, limits, lock, maintenance, settings,
+    shards, takeover, watch,
 };
 
 impl Policy {
@@ -63,6 +63,11 @@ impl Policy {
             }
             maintenance::HASH | maintenance::HASH_KV | maintenance::SNAPSHOT => (Root, Local, Call),
             diagnostics::TOP | diagnostics::SPACE | geo::STATUS | geo::PULL => (Root, Local, Call),
+
+            limits::LIST_QUOTAS | limits::LIST_RATES => (Root, Current, Call),
+            limits::SET_QUOTA | limits::REMOVE_QUOTA | limits::SET_RATE | limits::REMOVE_RATE => {
+                (Root, Current, Admission)
+            }
 
             takeover::STATUS => (Root, Local, Call),
             takeover::CHECK | takeover::COMPARE => (Root, Current, Call),

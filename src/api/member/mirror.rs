@@ -64,8 +64,8 @@ impl Member {
         command: &Command,
         caller: &Caller,
     ) -> Result<(Response, Option<Stamp>), Status> {
-        // The settings are this cluster's own.
-        let is_local = matches!(command, Command::Configure(_));
+        // The settings and the limits are this cluster's own.
+        let is_local = matches!(command, Command::Configure(_) | Command::Limit(_));
         loop {
             if !is_local
                 && self.client.phase().is_mirror()

@@ -8,6 +8,7 @@
 //! | [`leadership`] | refuses or ends a call that requires a leader |
 //! | `corruption` | refuses calls while the store may be corrupt |
 //! | `levels` | refuses a call that needs a higher feature level |
+//! | [`rates`] | counts a request against the rate limit of its client |
 //! | `mirror` | passes writes and reads through etcd during a takeover |
 //! | [`contact`] | asks other members for their status |
 
@@ -18,12 +19,14 @@ pub(crate) mod leadership;
 mod levels;
 mod methods;
 mod mirror;
+pub(crate) mod rates;
 
 use std::sync::Arc;
 
 use tokio::sync::watch;
 use tonic::Status;
 
+use self::rates::Rates;
 use super::errors;
 use super::source::Source;
 use crate::geo::Stamp;
@@ -55,6 +58,7 @@ pub(crate) struct Member {
     credentials: Option<Arc<Credentials>>,
     /// Whether the member has known a leader since its start.
     had_leader: watch::Sender<bool>,
+    rates: Arc<Rates>,
 }
 
 impl Member {
@@ -77,12 +81,18 @@ impl Member {
             dialers,
             credentials,
             had_leader: watch::Sender::new(false),
+            rates: Arc::new(Rates::new()),
         }
     }
 
     /// Whether the client ports have a certificate.
     pub(crate) fn has_tls(&self) -> bool {
         self.credentials.is_some()
+    }
+
+    /// Whether the common name of a client's certificate identifies the client.
+    pub(crate) fn names_certificates(&self) -> bool {
+        self.credentials.as_ref().is_some_and(|credentials| credentials.names_users)
     }
 
     pub(crate) fn header(&self, revision: Revision) -> ResponseHeader {
@@ -120,12 +130,18 @@ impl Member {
             )));
         }
         let (response, stamp) = self.submit_as(command, &caller::current()).await?;
+        Ok((self.unless_refused(response)?, stamp))
+    }
+
+    /// Turns the response to a command that was not executed into its error.
+    pub(crate) fn unless_refused(&self, response: Response) -> Result<Response, Status> {
         match response.outcome {
             Outcome::Refused(refusal) => {
                 Err(errors::refused_entry(refusal, self.client.settings().entry_limits))
             }
             Outcome::Store(kv::Outcome::Refused(refusal)) => Err(errors::refused(refusal)),
-            _ => Ok((response, stamp)),
+            Outcome::OverQuota(excess) => Err(errors::rules::over_quota(&excess)),
+            _ => Ok(response),
         }
     }
 }

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `subject` | the keys or names that a request is about, without its values and passwords |
 //! | `request` | one request, and whether it is a change or a security event |
-//! | `warnings` | slow requests and security events in the member's log |
+//! | `warnings` | slow requests, security events and requests over a rate limit in the member's log |
 //! | `audit` | the audit log |
 //! | `collector`, `spans`, `no_spans` | distributed tracing |
 //! | `top` | counts requests by client and by prefix, while `dkv top` asks for it |
@@ -34,6 +34,7 @@ pub(crate) use self::spans::{Span, Spans};
 pub(crate) use self::subject::{Described, Subject};
 pub(crate) use self::top::Samples;
 use self::warnings::Warnings;
+use crate::machine::RateLimit;
 
 /// The default of `--warning-unary-request-duration`, as in etcd.
 const SLOW: Duration = Duration::from_millis(300);
@@ -75,6 +76,11 @@ impl Observers {
         if request.is_unary {
             self.samples.count(request, 1, Some(ending));
         }
+    }
+
+    /// Reports that a request exceeds a rate limit, in either mode.
+    pub(crate) fn exceeded(&self, request: &Request<'_>, limit: &RateLimit) {
+        self.warnings.exceeded(request, limit);
     }
 
     /// Reports a request within a stream.

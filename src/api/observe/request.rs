@@ -9,7 +9,7 @@ use tonic::Code;
 use super::subject::Subject;
 use crate::auth::Caller;
 use crate::proto::method::{
-    auth, cluster, election, geo, kv, lease, lock, maintenance, settings, shards, takeover,
+    auth, cluster, election, geo, kv, lease, limits, lock, maintenance, settings, shards, takeover,
 };
 
 /// Who makes a call.
@@ -18,6 +18,8 @@ pub(crate) struct Origin {
     /// `None` for a Unix socket.
     pub(crate) address: Option<SocketAddr>,
     pub(crate) caller: Option<Arc<Caller>>,
+    /// The common name of the client's certificate, even if a token names the caller.
+    pub(crate) certificate: Option<Arc<str>>,
 }
 
 impl Origin {
@@ -25,7 +27,7 @@ impl Origin {
         self.address.map_or_else(|| "unix".to_owned(), |address| address.to_string())
     }
 
-    pub(super) fn user(&self) -> Option<&str> {
+    pub(crate) fn user(&self) -> Option<&str> {
         self.caller.as_ref()?.user()
     }
 }
@@ -43,6 +45,8 @@ pub(crate) struct Request<'a> {
 pub(crate) struct Ending<'a> {
     pub(crate) code: Code,
     pub(crate) error: &'a str,
+    /// Whether a quota or a rate limit has caused the error.
+    pub(crate) is_refused: bool,
     pub(crate) duration: Duration,
     /// The revision in the reply. It is known only to the audit log.
     pub(crate) revision: Option<i64>,
@@ -52,7 +56,7 @@ pub(crate) struct Ending<'a> {
 pub(super) enum SecurityEvent {
     FailedLogin,
     Denied,
-    /// A change of accounts, members, links or settings, or the download of a backup.
+    /// A change of accounts, members, links, settings or limits, or the download of a backup.
     Administration,
 }
 
@@ -94,6 +98,7 @@ impl Request<'_> {
             auth::USER_GET | auth::USER_LIST | auth::ROLE_GET | auth::ROLE_LIST => false,
             maintenance::SNAPSHOT | settings::SET | geo::LINK | geo::UNLINK => true,
             takeover::START | takeover::FINISH | takeover::ABORT => true,
+            limits::SET_QUOTA | limits::REMOVE_QUOTA | limits::SET_RATE | limits::REMOVE_RATE => true,
             path => path.starts_with(auth::PREFIX) || path.starts_with(cluster::PREFIX),
         }
     }

@@ -54,6 +54,17 @@ impl Subject {
         self.first.is_some()
     }
 
+    /// The key of a request that is about no other.
+    pub(crate) fn only_key(&self) -> Option<&[u8]> {
+        let keys = self.first.as_ref()?;
+        (keys.range_end.is_empty() && self.others.is_empty() && self.unlisted == 0).then_some(&keys.key)
+    }
+
+    /// Whether the request is a transaction whose first write is a delete.
+    pub(crate) fn starts_with_delete(&self) -> bool {
+        self.first.as_ref().is_some_and(|keys| keys.op == "delete")
+    }
+
     fn add(&mut self, op: &'static str, key: &[u8], range_end: &[u8], lists_all: bool) {
         let keys = || Keys { op, key: cut(key), range_end: cut(range_end) };
         match self.first {
@@ -145,6 +156,10 @@ describe! {
     dkv::LinkRequest: |it| detail(&format!("cluster {} for {}", it.name, it.prefixes.join(",")));
     dkv::UnlinkRequest: |it| detail(&format!("cluster {}", it.name));
     dkv::ForgetRequest: |it| Subject::keys(it.prefix.as_bytes(), &[]);
+    dkv::Quota: |it| Subject::keys(&it.prefix, &[]).with(&it.terms());
+    dkv::RemoveQuotaRequest: |it| Subject::keys(&it.prefix, &[]);
+    dkv::RateLimit: |it| detail(&it.to_string());
+    dkv::Principal: |it| detail(&it.to_string());
 
     (): |_| Subject::NONE;
     proto::DefragmentRequest: |_| Subject::NONE;

@@ -91,6 +91,7 @@ impl Samples {
                 requests,
                 writes: requests * u64::from(request.is_change()),
                 errors: ending.is_some_and(|ending| ending.code != Code::Ok).into(),
+                refused: ending.is_some_and(|ending| ending.is_refused).into(),
                 received_bytes: request.received_bytes,
                 sent_bytes: request.sent_bytes,
                 micros: ending.map_or(0, |ending| ending.duration.as_micros() as u64),

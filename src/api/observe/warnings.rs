@@ -1,4 +1,4 @@
-//! Writes slow requests and security events to the member's log.
+//! Writes slow requests, security events and requests over a rate limit to the member's log.
 //!
 //! Each combination of event, method and outcome has its own rate limit, so a flood of one hides no other.
 
@@ -13,6 +13,8 @@ use tracing::Level;
 
 use super::request::{Ending, Request, SecurityEvent};
 use crate::api::errors::code_name;
+use crate::machine::{Mode, RateLimit};
+use crate::proto::dkv;
 use crate::proto::method::auth;
 
 const WINDOW: Duration = Duration::from_secs(10);
@@ -72,6 +74,17 @@ impl Warnings {
             }
         }
         count <= lines_max
+    }
+
+    pub(super) fn exceeded(&self, request: &Request<'_>, limit: &RateLimit) {
+        let message = "rate limit exceeded";
+        let method = request.method();
+        let outcome = if limit.mode == Mode::Enforce { "enforced" } else { "log only" };
+        if self.admit((message, method.to_owned(), outcome), LINES_MAX) {
+            let limit = dkv::RateLimit::from(limit.clone()).to_string();
+            let origin = request.origin;
+            tracing::warn!(method, address = origin.address(), user = origin.user(), limit, "{message}");
+        }
     }
 
     pub(super) fn ended(&self, request: &Request<'_>, ending: &Ending<'_>) {

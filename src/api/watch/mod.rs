@@ -40,6 +40,8 @@ use super::backend::{Backend, GroupEvents, Routing};
 use super::errors;
 use super::grpc::budget::acquire;
 use super::grpc::stream::{Reader, Writer};
+use super::grpc::throttle::pace_watcher;
+use super::grpc::trace::Trace;
 use super::member::Member;
 use crate::kv::{KeyRange, Revision};
 use crate::machine::Event;
@@ -104,7 +106,7 @@ impl WatchService {
         let source = groups.clone().map(Source::new);
         let subscription = self.hub.subscribe(Sink::Client(sink), source, connection).await?;
         tokio::select! {
-            outcome = self.pass_requests(reader, groups.as_deref(), &subscription) => outcome,
+            outcome = self.pass_requests(reader, groups.as_deref(), &subscription, &writer.trace) => outcome,
             outcome = Delivery::new(batches, &writer, &self.hub.backlog).run(&subscription) => outcome,
             error = self.member.out_of_service() => Err(error),
         }
@@ -125,6 +127,7 @@ impl WatchService {
         mut reader: Reader<WatchRequest>,
         groups: Option<&GroupEvents>,
         subscription: &Subscription,
+        trace: &Trace,
     ) -> Result<(), Status> {
         let turns = Arc::new(Semaphore::new(UNANSWERED_MAX));
         loop {
@@ -132,6 +135,9 @@ impl WatchService {
             // A client that has closed its side still gets its events.
             let Some(WatchRequest { request_union }) = reader.next().await? else { return pending().await };
             let Some(mut request) = request_union.map(request) else { continue };
+            if matches!(request, Request::Create(..)) {
+                Box::pin(pace_watcher(trace)).await?;
+            }
             if let (Request::Create(create, latest), Some(groups)) = (&mut request, groups) {
                 *latest = Some(Box::pin(groups.latest(&create.selector)).await?);
             }

@@ -15,7 +15,7 @@ const GROUPS: [(&str, &str); 6] = [
     ("Commands for keys", "put get ls del txn watch history undo lease"),
     (
         "Commands to operate a cluster",
-        "status top du doctor member move-leader config alarm compact defrag shard geo",
+        "status top du quota limit doctor member move-leader config alarm compact defrag shard geo",
     ),
     ("Commands for users and roles", "user role auth"),
     ("Commands to back up, restore and migrate", "snapshot takeover import recover wal"),

@@ -41,8 +41,8 @@ pub(super) struct Arguments {
     rounds: Option<u64>,
     /// Give every seed exactly these features, or none [default: each seed draws its own]
     ///
-    /// The features are shards, links, level-1, disk, users, leases, watches, locks, lease-reads, membership, repairs and
-    /// upgrades. Separate them with commas.
+    /// The features are shards, links, level-1, disk, users, leases, watches, locks, lease-reads, membership, repairs,
+    /// upgrades and quotas. Separate them with commas.
     #[arg(long, value_name = "LIST")]
     features: Option<Features>,
     /// Run only these turns of the fault phases, as in 3,10-12, or none; needs --rounds

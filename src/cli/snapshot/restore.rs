@@ -17,6 +17,7 @@ use crate::embed::initial_cluster;
 use crate::embed::stored_peers::StoredPeers;
 use crate::geo;
 use crate::kv::{EngineError, Revision, View};
+use crate::machine::{QuotaState, RateLimit, Tables};
 use crate::node::SharedEngine;
 use crate::node::backup::Summary;
 use crate::node::disk::{Directory, missing_directories};
@@ -86,6 +87,22 @@ fn notes(file: &SnapshotFile, Summary { head, keys, leases, .. }: &Summary) -> R
     Ok(notes)
 }
 
+/// The line that says what becomes of the quotas and the rate limits, if the backup has any.
+fn note_on_limits(head: &impl Tables, is_sharded: bool) -> Result<String, EngineError> {
+    let quotas = QuotaState::all(head)?.len();
+    let rates = RateLimit::all(head)?.len();
+    Ok(if quotas + rates == 0 {
+        String::new()
+    } else if is_sharded {
+        format!(
+            "Warning: the quotas ({quotas}) and the rate limits ({rates}) were dropped. A sharded cluster has no \
+             quotas. Set the rate limits again with `dkv limit set`.\n"
+        )
+    } else {
+        format!("Its quotas ({quotas}) and rate limits ({rates}) are in force.\n")
+    })
+}
+
 /// Mixes the store, the number of shards and the restored revision into the cluster id. Members with the same names and
 /// token, but with different stores, must not accept each other.
 fn beginning_with(identity: Identity, file: &SnapshotFile, store: &Summary, arguments: &Restore) -> Identity {
@@ -123,6 +140,7 @@ pub(super) fn restore(arguments: &Restore) -> Result<String, SnapshotError> {
     }
 
     let mut notes = notes(&file, &store)?;
+    notes += &note_on_limits(&store.head, shards.is_some())?;
     // It may own a temporary store that the new head reads, so it must live until the member is written.
     let rewound = set_new_head(&mut store, &file, &directory, arguments)?;
     if let Some(rewound) = &rewound {

@@ -1,7 +1,7 @@
 //! `dkv snapshot restore --revision`: builds a store with the keys of an earlier revision.
 //!
-//! Only the keys have a history. The leases, users, roles and settings are those of the backup. Two things describe
-//! the undone writes, and are dropped: the sessions, which would repeat their responses, and the stamps of replicated
+//! Only the keys have a history. The leases, users, roles, settings and limits are those of the backup. Two things
+//! describe the undone writes, and are dropped: the sessions, which would repeat their responses, and the stamps of replicated
 //! prefixes, which would tell a linked cluster that both have the same values.
 
 use std::io;
@@ -12,7 +12,7 @@ use crate::cli::snapshot_file::{EtcdOptions, SnapshotFile, progress};
 use crate::cli::warn;
 use crate::geo;
 use crate::kv::{Batch, Change, Engine, EngineError, KeyRange, LeaseId, Revision, View};
-use crate::machine::{Lease, Meta, Replay, RowChange, Table, TableEngine, Tables, range_at};
+use crate::machine::{Lease, Meta, Replay, RowChange, Table, TableEngine, Tables, range_at, recount_quotas};
 use crate::node::backup::Summary;
 use crate::node::etcd::scratch::Scratch;
 use crate::node::{SharedEngine, StoredEngine};
@@ -128,5 +128,6 @@ fn with_state_of(backup: &SharedEngine, mut store: SharedEngine) -> Result<Share
     let mut position = backup.position();
     position.applied.index = position.applied.index.max(store.position().applied.index);
     store.commit_all(Batch { changes: [], sessions: Vec::new(), note: None, position }, rows)?;
+    recount_quotas(&mut store)?;
     Ok(store)
 }

@@ -22,6 +22,7 @@ impl Figures for Load {
         row.requests += more.requests;
         row.writes += more.writes;
         row.errors += more.errors;
+        row.refused += more.refused;
         row.received_bytes += more.received_bytes;
         row.sent_bytes += more.sent_bytes;
         row.micros += more.micros;

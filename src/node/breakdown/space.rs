@@ -2,8 +2,8 @@
 
 use super::tally::{Figures, Tally};
 use crate::kv::{EngineError, KeyRange};
-use crate::machine::{Item, Table, Tables, key_of_past, old_versions};
-use crate::proto::dkv::{Grouping, SpaceResponse, SpaceRow};
+use crate::machine::{Item, QuotaState, Table, Tables, key_of_past, old_versions};
+use crate::proto::dkv::{Grouping, QuotaReport, SpaceResponse, SpaceRow};
 
 impl Figures for SpaceRow {
     fn add(&mut self, other: &SpaceRow) {
@@ -21,11 +21,12 @@ impl Figures for SpaceRow {
 pub(crate) struct Space {
     grouping: Grouping,
     tally: Tally<SpaceRow>,
+    quotas: Vec<QuotaReport>,
 }
 
 impl Space {
     pub(crate) fn new(grouping: Grouping) -> Space {
-        Space { grouping, tally: Tally::default() }
+        Space { grouping, tally: Tally::default(), quotas: Vec::new() }
     }
 
     /// Adds a store. It reads no value that is stored apart from its key.
@@ -40,6 +41,16 @@ impl Space {
             let (key, row) = found?;
             self.add(&key, row.value_bytes(), true);
         }
+        self.add_quotas(view)
+    }
+
+    /// Adds the quotas that cover any key with the base. `add_store` does this itself.
+    pub(crate) fn add_quotas(&mut self, view: &impl Tables) -> Result<(), EngineError> {
+        let base = &self.grouping.base;
+        let overlaps = |state: &QuotaState| {
+            state.quota.prefix.starts_with(base) || base.starts_with(&state.quota.prefix)
+        };
+        self.quotas.extend(QuotaState::all(view)?.into_iter().filter(overlaps).map(QuotaReport::from));
         Ok(())
     }
 
@@ -57,6 +68,7 @@ impl Space {
         response.total.iter().for_each(|total| self.tally.total.add(total));
         response.prefixes.iter().for_each(|row| self.tally.add_row(&row.prefix, row));
         self.tally.is_approximate |= response.is_approximate;
+        self.quotas.extend_from_slice(&response.quotas);
     }
 
     fn add(&mut self, key: &[u8], value_bytes: usize, is_old: bool) {
@@ -78,6 +90,7 @@ impl Space {
             prefixes: rows.map(|(prefix, row)| SpaceRow { prefix: prefix.into(), ..row }).collect(),
             total: Some(self.tally.total),
             is_approximate: self.tally.is_approximate,
+            quotas: self.quotas,
             ..SpaceResponse::default()
         }
     }

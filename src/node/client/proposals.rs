@@ -30,6 +30,10 @@ impl Client {
     pub async fn propose(&self, command: &Command) -> Proposed {
         let (entry, verdict) = self.encode(&machine::Command::Store(command.clone()), &Caller::Anonymous);
         let (id, (response, _)) = self.propose_entry::<machine::Command>(entry, verdict).await?;
+        // Level 1 has no such outcome, and its stand-in would look like a success.
+        if let machine::Outcome::OverQuota(_) = response.outcome {
+            return Err(Failure::Refused(Refusal::NoRoom));
+        }
         Ok((id, response.into_level_1()))
     }
 

@@ -1,4 +1,4 @@
-//! The bucket `dkv`, which holds what etcd has no place for: the cluster settings, and the state of links.
+//! The bucket `dkv`, which holds what etcd has no place for: settings, quotas, rate limits and the state of links.
 //!
 //! ```text
 //! key     position:8, big-endian
@@ -15,7 +15,9 @@ use super::bolt::writer::Writer as DatabaseWriter;
 use super::bolt::{Database, corrupt};
 use crate::codec::{DecodeError, Reader, Wire, Writer};
 use crate::kv::Key;
-use crate::machine::{Level, Meta, Row, RowChange, Table, Tables, commit_rows};
+use crate::machine::{
+    Level, Meta, RATE_LIMITS_ROW, Row, RowChange, Table, Tables, commit_rows, is_quota_row, recount_quotas,
+};
 use crate::node::{StoredEngine, backup};
 use crate::{auth, geo};
 
@@ -35,7 +37,7 @@ fn is_of_links(table: Table, key: &[u8]) -> bool {
 }
 
 fn is_kept(table: Table, key: &[u8]) -> bool {
-    is_of_links(table, key) || key == SETTINGS_ROW
+    is_of_links(table, key) || key == SETTINGS_ROW || key == RATE_LIMITS_ROW || is_quota_row(key)
 }
 
 /// The first row of the bucket.
@@ -89,6 +91,8 @@ pub(super) fn read(database: &Database<'_>, store: &mut StoredEngine) -> io::Res
         }
         Ok(commit_rows(store, vec![RowChange::new(table, key, Some(row))])?)
     })?;
+    // etcd may have changed the keys since the usage was stored.
+    recount_quotas(store)?;
     Ok(header.map_or(0, |header| header.accounts_version.min(ACCOUNTS_VERSION_MAX)))
 }
 

@@ -52,6 +52,8 @@ pub struct LoadRow {
     pub micros: u64,
     #[prost(bytes = "vec", tag = "9")]
     pub example: ::prost::alloc::vec::Vec<u8>,
+    #[prost(uint64, tag = "10")]
+    pub refused: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SpaceRequest {
@@ -74,6 +76,8 @@ pub struct SpaceResponse {
     pub counted_groups: ::prost::alloc::vec::Vec<u32>,
     #[prost(uint32, repeated, tag = "6")]
     pub missing_groups: ::prost::alloc::vec::Vec<u32>,
+    #[prost(message, repeated, tag = "7")]
+    pub quotas: ::prost::alloc::vec::Vec<crate::proto::generated::limits::QuotaReport>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SpaceRow {

@@ -41,6 +41,16 @@ pub mod geo {
     pub const PULL: &str = "/dkv.Geo/Pull";
 }
 
+pub mod limits {
+    pub const PREFIX: &str = "/dkv.Limits/";
+    pub const LIST_QUOTAS: &str = "/dkv.Limits/ListQuotas";
+    pub const SET_QUOTA: &str = "/dkv.Limits/SetQuota";
+    pub const REMOVE_QUOTA: &str = "/dkv.Limits/RemoveQuota";
+    pub const LIST_RATES: &str = "/dkv.Limits/ListRates";
+    pub const SET_RATE: &str = "/dkv.Limits/SetRate";
+    pub const REMOVE_RATE: &str = "/dkv.Limits/RemoveRate";
+}
+
 pub mod diagnostics {
     pub const PREFIX: &str = "/dkv.Diagnostics/";
     pub const PROBLEMS: &str = "/dkv.Diagnostics/Problems";

@@ -11,6 +11,7 @@ pub mod health;
 pub mod kv;
 pub mod lease;
 pub mod leasepb;
+pub mod limits;
 pub mod maintenance;
 pub mod method;
 pub mod mvccpb;

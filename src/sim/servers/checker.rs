@@ -19,11 +19,14 @@ use crate::codec::crc32c;
 use crate::host::metadata::{advertised_level, is_newcomer};
 use crate::host::{Outcome, Reply, Request, Ticket};
 use crate::kv::{Members, Revision, View};
-use crate::machine::{Command, Lease, Level, Meta, ReferenceEngine, Sizes, TableEngine, Tables};
+use crate::machine::{
+    self, Command, Lease, Level, Meta, QuotaState, ReferenceEngine, Sizes, TableEngine, Tables,
+};
 use crate::raft::{Bytes, Configuration, Entry, Index, NodeId, Payload, Term};
 use crate::replica::Failure;
 use crate::shard::{self, Slots};
 use crate::sim::permissions::decision_of;
+use crate::sim::quotas;
 use crate::state_machine::{self, Response, Rules, StateMachine};
 
 /// A request without a reply.
@@ -151,11 +154,18 @@ impl<M: Rules> Checker<M> {
         let decided = bytes.map(|bytes| self.accounts.expect(view, bytes));
         let of_shard = shard_command(entry);
         let unpurged = (of_shard == Some(shard::Command::Purge)).then(|| view.clone());
+        let command = level_2_command(entry);
+        let has_quotas =
+            matches!(command, Some(Command::Limit(_))) || QuotaState::all(view) != Ok(Vec::new());
+        let uncharged = has_quotas.then(|| view.clone());
 
         let expected = self.reference.apply(entry).expect("simulated commands are valid");
         let is_denied = expected.as_ref().is_some_and(|response| decision_of(response).is_err());
         if let Some(unpurged) = &unpurged {
             check_purge(unpurged, self.reference.engine(), &unpurged.sizes())?;
+        }
+        if let Some(uncharged) = &uncharged {
+            self.follow_quotas(uncharged, entry, expected.as_ref())?;
         }
         if let (Some(decided), Some(bytes), Some(response)) = (decided, bytes, expected.as_ref()) {
             let view = self.reference.engine();
@@ -176,7 +186,6 @@ impl<M: Rules> Checker<M> {
         }
         self.log.push((entry.clone(), expected));
 
-        let command = level_2_command(entry);
         if let Some(keys_before) = keys_before {
             let keys_after = live_keys(self.reference.engine());
             read_command(entry, |command| Some(check_quota(command, &keys_before, &keys_after)))
@@ -192,6 +201,28 @@ impl<M: Rules> Checker<M> {
         let Some(command) = command else { return Ok(()) };
         check_leases(self.reference.engine())?;
         self.follow_level_2(entry, &command, configuration, before)
+    }
+
+    /// Checks an entry that has led from `before` to the reference's state, in a store with quotas.
+    fn follow_quotas(
+        &mut self,
+        before: &ReferenceEngine,
+        entry: &Entry<Bytes>,
+        response: Option<&Response>,
+    ) -> Checked {
+        let after = self.reference.engine();
+        if let Some(Response::Machine(machine::Response {
+            outcome: machine::Outcome::OverQuota(_), ..
+        })) = response
+        {
+            self.seen.push(Situation::OverPrefixQuota);
+        } else if before.position().revision < after.position().revision
+            && QuotaState::all(before) != QuotaState::all(after)
+        {
+            self.seen.push(Situation::QuotaCharged);
+        }
+        quotas::check_entry::<M>(before, entry, response, after)
+            .map_err(|found| Property::CountsMatch.violated(format!("{}: {}", found.name, found.witness)))
     }
 
     /// Checks what a command of level 2 has done to the level and to the leases.
@@ -296,7 +327,7 @@ impl<M: Rules> Checker<M> {
                 let is_own =
                     self.writes.get(&command).is_some_and(|proposals| proposals.applied.contains(&id.index));
                 let expected = self.logged(id.index).and_then(|(_, expected)| expected.as_ref());
-                let is_visible = id.index <= applied || has_left || crate::machine::is_renewal(&command);
+                let is_visible = id.index <= applied || has_left || machine::is_renewal(&command);
                 let is_right = is_own && id.index > floor && is_visible && expected == Some(response);
                 Property::Linearizable.require(is_right, describe)
             }

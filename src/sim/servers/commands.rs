@@ -84,6 +84,8 @@ kinds! {
     "configure" level_2!(Command::Configure(_)),
     "read_lease" level_2!(Command::ReadLease { .. }),
     "release_read_lease" level_2!(Command::ReleaseReadLease(_)),
+    "change_limit" level_2!(Command::Limit(_)),
+    "count_quota" level_2!(Command::CountQuota),
     "auth_enable" account!(auth::Change::Enable),
     "auth_disable" account!(auth::Change::Disable),
     "add_user" account!(auth::Change::AddUser { .. }),

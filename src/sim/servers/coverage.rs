@@ -130,6 +130,8 @@ situations! {
     PutRefused "puts_over_quota" "A member refused a put at the quota."
     PutDelayed "puts_behind_compaction" "A put waited for a compaction."
     CompactedEarly "early_compactions" "A leader compacted promised history for lack of space."
+    QuotaCharged "quota_charges" "An entry changed the usage of a prefix with a quota."
+    OverPrefixQuota "writes_over_prefix_quota" "The quota of a prefix refused a write."
     QuotaDrill "quota_drills" "A drill reached a quota, or the limit on the history."
     TimerDrill "timer_drills" "A drill measured the delay of a timer or a retry."
 }

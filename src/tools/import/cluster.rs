@@ -67,7 +67,7 @@ impl<'a> Cluster<'a> {
         self.id == other.id
     }
 
-    /// The number of calls that have been repeated.
+    /// The number of calls that have been repeated. One that a rate limit has refused had no effect, and does not count.
     pub(super) fn retries(&self) -> u64 {
         self.retries
     }
@@ -101,7 +101,7 @@ impl<'a> Cluster<'a> {
                 _ => {}
             }
         }
-        self.retries += 1;
+        self.retries += u64::from(!error.is_over_rate());
         if let Some(error) = self.failover.recover(error).await.map_err(|error| Error::Client(side, error))? {
             (self.report)(Progress::Reconnecting { side, reason: error.to_string() });
         }
@@ -174,6 +174,14 @@ impl<'a> Cluster<'a> {
             responses.extend(loop {
                 match self.attempt_all(method, ids.iter().copied().map(request)).await {
                     Ok(responses) => break responses,
+                    // A low rate would never admit all calls at once.
+                    Err(error) if error.is_over_rate() => {
+                        let mut responses = Vec::new();
+                        for id in ids {
+                            responses.push(self.call(method, request(*id)).await?);
+                        }
+                        break responses;
+                    }
                     Err(error) => self.recover(error).await?,
                 }
             });
@@ -257,7 +265,7 @@ impl Scan {
                     self.page = page.kvs.into();
                 }
                 // The page may have been too large, for a limit of the member or for the timeout.
-                Err(_) if self.pager.shrink() => {}
+                Err(error) if self.pager.shrink(&error) => {}
                 Err(error) => cluster.recover(error).await?,
             }
         }

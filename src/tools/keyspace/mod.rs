@@ -89,7 +89,7 @@ impl<'a> Keyspace<'a> {
                     pager.advance(&page);
                     return Ok(Some(page.kvs));
                 }
-                Err(_) if pager.shrink() => {}
+                Err(error) if pager.shrink(&error) => {}
                 Err(error) => self.recover(error, began).await?,
             }
         }

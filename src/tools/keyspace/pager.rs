@@ -2,6 +2,7 @@
 
 use prost::Message;
 
+use crate::client::ClientError;
 use crate::proto::{RangeRequest, RangeResponse};
 
 /// The size that a page aims at. A request can limit only the number of keys.
@@ -34,7 +35,9 @@ impl Pager {
     }
 
     /// Asks for one key next, because a page may have failed for its size. Returns false if that changes nothing.
-    pub(crate) fn shrink(&mut self) -> bool {
-        self.next.as_mut().is_some_and(|next| std::mem::replace(&mut next.limit, 1) > 1)
+    pub(crate) fn shrink(&mut self, error: &ClientError) -> bool {
+        // Smaller pages would need more of the reads that a rate limit allows.
+        !error.is_over_rate()
+            && self.next.as_mut().is_some_and(|next| std::mem::replace(&mut next.limit, 1) > 1)
     }
 }

@@ -470,7 +470,7 @@ impl<'a> Cluster<'a> {
                 let member = self.client(vec![member.client_address()]);
                 while submit::<_, RangeResponse>(&member, method::kv::RANGE, range.clone())
                     .await
-                    .is_err_and(|error| !error.is_denied())
+                    .is_err_and(|error| !error.is_denied() && !error.says("too many requests"))
                 {
                     sleep(GROUPS_POLL).await;
                 }

@@ -40,7 +40,7 @@ impl Local {
                     let view = view.expect("a read precedes the proposal");
                     return share.compute(false, move || Ok(lowering.fill_in(&view, response)?)).await;
                 }
-                Next::Done(response) => return Ok(response),
+                Next::Done(response) => return self.member.unless_refused(response),
             }
         }
     }

@@ -41,6 +41,7 @@ pub(super) fn unsupported(method: &str) -> Option<Status> {
     match method {
         method::maintenance::HASH => Some(errors::needs_group("HashKV, which replaces Hash here,")),
         method::kv::RANGE_STREAM => Some(errors::no_range_stream()),
+        method::limits::SET_QUOTA => Some(errors::no_quotas()),
         _ => needs_leases.iter().any(|service| method.starts_with(service)).then(errors::no_leases),
     }
 }

@@ -12,6 +12,7 @@
 mod activity;
 mod certificates;
 mod groups;
+mod limits;
 mod links;
 pub(crate) mod probes;
 mod requests;
@@ -197,6 +198,7 @@ impl Collector for MemberMetrics {
         self.backups(out)?;
         certificates::export(out)?;
         links::export(out, &self.client)?;
+        limits::export(out, &self.router.member)?;
         self.shards.iter().try_for_each(|shards| sharding(out, shards, self.client.raft_status().id))?;
         self.grpc(out)?;
         self.probes.export(out)?;

@@ -65,8 +65,12 @@ impl Layer {
 
     /// Records a change, and returns the row that this layer had.
     pub(super) fn insert(&mut self, space: Space, key: Key, row: Option<IndexRow>) -> Option<IndexRow> {
-        self.size_bytes += change_bytes(&key, row.as_ref());
-        self.maps.change(space, Change::Insert(key, row))
+        let bytes = change_bytes(&key, row.as_ref());
+        let old = self.maps.change(space, Change::Insert(key, row));
+        // Each put under a quota replaces a row of `Meta`. No history keeps the old one, so it must not hasten a flush.
+        let freed = old.as_ref().filter(|_| space == Space::Table(Table::Meta));
+        self.size_bytes += bytes.saturating_sub(freed.map_or(0, |old| change_bytes(&[], Some(old))));
+        old
     }
 
     /// Removes a row without a trace, for an engine in memory.

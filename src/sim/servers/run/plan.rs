@@ -72,6 +72,7 @@ features! {
     Membership "membership" 750 "An operator adds, promotes, updates and removes members."
     Repairs "repairs" 330 "The cluster replaces dead members by spares."
     Upgrades "upgrades" 400 "Members are upgraded from level 1, and rolled back."
+    Quotas "quotas" 250 "An operator sets and removes quotas on prefixes."
 }
 
 impl Feature {
@@ -80,7 +81,9 @@ impl Feature {
     pub fn combines_with(self, other: Feature) -> bool {
         use Feature::*;
         match (self.min(other), self.max(other)) {
-            (Shards, Links | Level1 | Leases | Locks | LeaseReads | Upgrades) | (Links, Level1) => false,
+            (Shards, Links | Level1 | Leases | Locks | LeaseReads | Upgrades | Quotas) | (Links, Level1) => {
+                false
+            }
             (Level1, other) => matches!(other, Level1 | Disk | Membership),
             _ => true,
         }
@@ -317,6 +320,10 @@ impl Plan {
             accounts_bytes_max: tiny(random, all.accounts_bytes_max, &[300, 400]),
             apart_bytes_min: tiny(random, all.apart_bytes_min, &[1, 1, 3]),
             unconverted_bytes_max: tiny(random, all.unconverted_bytes_max, &[0, 8]),
+            rules_max: tiny(random, all.rules_max, &[2, 3]),
+            quotas_per_page: tiny(random, all.quotas_per_page, &[1, 2]),
+            counted_keys_per_step: tiny(random, all.counted_keys_per_step, &[1, 2]),
+            counted_bytes_per_step: tiny(random, all.counted_bytes_per_step, &[1, 8]),
             ..all
         }
     }

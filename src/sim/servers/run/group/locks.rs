@@ -115,7 +115,10 @@ fn first_event(view: &impl Tables, create: &Create) -> Option<Option<KeyEvent>> 
 
 /// The response to a command, unless the command has failed or was refused.
 fn accepted<E>(answer: Answer<E>) -> Option<Response> {
-    answer.into_response().ok().filter(|response| !matches!(response.outcome, Outcome::Refused(_)))
+    answer
+        .into_response()
+        .ok()
+        .filter(|response| !matches!(response.outcome, Outcome::Refused(_) | Outcome::OverQuota(_)))
 }
 
 impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {

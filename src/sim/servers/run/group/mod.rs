@@ -8,6 +8,7 @@ mod faults;
 mod features;
 mod integrity;
 mod locks;
+mod quotas;
 mod recovery;
 mod regions;
 mod renewals;
@@ -243,6 +244,11 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
         {
             self.use_lock(event);
         }
+        if self.takes_turn(seed, Feature::Quotas)
+            && let Some(event) = draw_event(&mut self.random, &quotas::RATES)
+        {
+            self.use_quotas(event);
+        }
 
         self.reseed(seed, 1);
         match draw_event(&mut self.random, &self.rates.faults) {
@@ -313,6 +319,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
         }
         self.recover();
         self.align_settings();
+        self.end_quotas();
         // A member whose addition ended during the recovery has not started, and may hold the level back.
         if self.has(Feature::Links) && !self.has_history() {
             self.upgrade_all();
@@ -507,6 +514,7 @@ fn shown_by(situation: Situation) -> Option<Feature> {
         MembersChanged => Feature::Membership,
         MemberDeclaredDead | VoterReplaced | LearnerEvicted => Feature::Repairs,
         Upgrade | Rollback => Feature::Upgrades,
+        QuotaCharged | OverPrefixQuota => Feature::Quotas,
         _ => return None,
     })
 }
