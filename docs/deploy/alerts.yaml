@@ -98,6 +98,20 @@ groups:
         annotations:
           summary: The audit log is full or too slow, and has lost lines.
 
+      - alert: DkvPrefixQuotaNearlyFull
+        expr: dkv_prefix_quota_used{job=~".*dkv.*"} / (dkv_prefix_quota_limit{job=~".*dkv.*"} > 0) >= 0.8
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: The prefix {{ $labels.prefix }} has used 80% of its {{ $labels.resource }}. Run dkv quota list.
+
+      - alert: DkvClientRateLimited
+        expr: rate(dkv_rate_limit_exceeded_total{job=~".*dkv.*",mode="enforce"}[5m]) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: The limit for {{ $labels.kind }} {{ $labels.name }} keeps refusing requests. Run dkv top.
+
       - alert: DkvLinkDown
         expr: dkv_geo_link_up{job=~".*dkv.*"} == 0
         for: 5m

@@ -8,28 +8,27 @@
 //! for replies. It first writes to etcd, and a watcher at dkv measures the time from etcd's reply to the event. It then
 //! writes through dkv while `dkv takeover finish` runs.
 
-use std::collections::BTreeMap;
-use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
-use std::{env, fs, process};
+mod members;
 
-use dkv::api::messages::{PutRequest, PutResponse, Request, RequestOp, TxnRequest};
+use std::collections::BTreeMap;
+use std::env;
+use std::time::{Duration, Instant};
+
+use dkv::api::messages::{PutResponse, Request, RequestOp, TxnRequest};
 use dkv::api::proto::watch_request::RequestUnion;
 use dkv::api::proto::{LeaseGrantRequest, WatchCreateRequest, WatchRequest, WatchResponse};
 use http::uri::PathAndQuery;
-use prost::Message;
 use tokio::task::JoinSet;
-use tokio::time::{interval, sleep, timeout};
+use tokio::time::{interval, timeout};
 use tokio_stream::StreamExt;
 use tonic::Streaming;
 use tonic::client::Grpc;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 use tonic_prost::ProstCodec;
 
-type Result<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
+use self::members::{Members, Result, call, connect, put, report};
 
-/// The first client port of each cluster. The peer ports follow the three client ports.
+/// The first client port of each cluster.
 const ETCD_PORT: u16 = 28_820;
 const DKV_PORT: u16 = 28_830;
 
@@ -37,70 +36,11 @@ const PUT_INTERVAL: Duration = Duration::from_millis(1);
 const MEASURED_PUTS: usize = 20_000;
 const TIMEOUT: Duration = Duration::from_secs(900);
 
-/// Dropping this kills the members.
-struct Members {
-    processes: Vec<Child>,
-    directory: PathBuf,
-}
-
-impl Members {
-    fn start(&mut self, program: &str, flags: &str, port: u16) -> Result<()> {
-        let peer = |at: u16| format!("http://127.0.0.1:{}", port + 3 + at);
-        let cluster = [0, 1, 2].map(|at| format!("m{at}={}", peer(at))).join(",");
-        for at in 0..3 {
-            let client = format!("http://127.0.0.1:{}", port + at);
-            let peer = peer(at);
-            let line = format!(
-                "{flags} --name m{at} --initial-cluster {cluster} --quota-backend-bytes 8000000000 \
-                 --listen-client-urls {client} --advertise-client-urls {client} --listen-peer-urls {peer} \
-                 --initial-advertise-peer-urls {peer} --data-dir"
-            );
-            let mut command = Command::new(program);
-            command.args(line.split_whitespace()).arg(self.directory.join((port + at).to_string()));
-            self.processes.push(command.stdout(Stdio::null()).stderr(Stdio::null()).spawn()?);
-        }
-        Ok(())
-    }
-}
-
-impl Drop for Members {
-    fn drop(&mut self) {
-        for process in &mut self.processes {
-            _ = process.kill().and_then(|()| process.wait());
-        }
-        _ = fs::remove_dir_all(&self.directory);
-    }
-}
-
 /// A put that has succeeded.
 struct Written {
     revision: i64,
     sent: Instant,
     answered: Instant,
-}
-
-async fn call<O: Message + Default + 'static>(
-    channel: Channel,
-    method: &'static str,
-    request: impl Message + 'static,
-) -> Result<O> {
-    let mut client = Grpc::new(channel);
-    client.ready().await?;
-    let path = PathAndQuery::from_static(method);
-    Ok(client.unary(tonic::Request::new(request), path, ProstCodec::default()).await?.into_inner())
-}
-
-/// Connects once the cluster has a leader.
-async fn connect(port: u16) -> Result<Channel> {
-    let channel = Endpoint::from_shared(format!("http://127.0.0.1:{port}"))?.connect_lazy();
-    while call::<()>(channel.clone(), "/etcdserverpb.Auth/AuthStatus", ()).await.is_err() {
-        sleep(Duration::from_millis(100)).await;
-    }
-    Ok(channel)
-}
-
-fn put(key: String, value_bytes: usize) -> PutRequest {
-    PutRequest { key: key.into(), value: vec![b'v'; value_bytes], ..PutRequest::default() }
 }
 
 /// Writes values of 10 KB, and grants leases.
@@ -166,13 +106,6 @@ async fn takeover(dkv: String, line: String) -> Result<()> {
     if status.success() { Ok(()) } else { Err("the command has failed".into()) }
 }
 
-fn report(name: &str, times: impl Iterator<Item = Duration>) {
-    let mut times = Vec::from_iter(times);
-    times.sort_unstable();
-    let [median, high, longest] = [50, 99, 100].map(|percent| times[(times.len() - 1) * percent / 100]);
-    println!("{name}: p50 {median:.1?}, p99 {high:.1?}, max {longest:.1?}");
-}
-
 async fn measure(program: &str, megabytes: usize, leases: usize) -> Result<()> {
     let etcd = connect(ETCD_PORT).await?;
     let dkv = connect(DKV_PORT).await?;
@@ -200,9 +133,7 @@ async fn main() -> Result<()> {
     let megabytes = sizes.first().map_or(Ok(1000), |text| text.parse())?;
     let leases = sizes.get(1).map_or(Ok(100), |text| text.parse())?;
 
-    let directory = env::temp_dir().join(format!("dkv-takeover-{}", process::id()));
-    fs::create_dir(&directory)?;
-    let mut members = Members { processes: Vec::new(), directory };
+    let mut members = Members::new("takeover")?;
     members.start(etcd, "", ETCD_PORT)?;
     members.start(dkv, "serve --engine disk", DKV_PORT)?;
     timeout(TIMEOUT, measure(dkv, megabytes, leases)).await?

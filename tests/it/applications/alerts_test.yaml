@@ -45,13 +45,19 @@ tests:
       - { series: 'dkv_tls_expiry_timestamp_seconds{job="dkv",instance="healthy",kind="crl"}', values: 90000+0x40 }
       - { series: 'dkv_tls_expiry_timestamp_seconds{job="dkv",instance="failing",kind="ca"}', values: 90000+0x40 }
       - { series: 'dkv_tls_expiry_timestamp_seconds{job="dkv",instance="failing",kind="crl"}', values: 60+0x40 }
+      - { series: 'dkv_prefix_quota_used{job="dkv",instance="healthy"}', values: 79+0x40 }
+      - { series: 'dkv_prefix_quota_limit{job="dkv",instance="healthy"}', values: 100+0x40 }
+      - { series: 'dkv_prefix_quota_used{job="dkv",instance="failing"}', values: 80+0x40 }
+      - { series: 'dkv_prefix_quota_limit{job="dkv",instance="failing"}', values: 100+0x40 }
+      - { series: 'dkv_rate_limit_exceeded_total{job="dkv",instance="healthy",mode="log-only"}', values: 0+1x40 }
+      - { series: 'dkv_rate_limit_exceeded_total{job="dkv",instance="failing",mode="enforce"}', values: 0+1x40 }
       - { series: 'dkv_audit_lines_dropped_total{job="dkv",instance="healthy"}', values: 3+0x40 }
       - { series: 'dkv_audit_lines_dropped_total{job="dkv",instance="failing"}', values: 0+1x40 }
     promql_expr_test:
       - expr: count by (instance) (ALERTS{alertstate="firing"})
         eval_time: 30m
         exp_samples:
-          - { labels: '{instance="failing"}', value: 17 }
+          - { labels: '{instance="failing"}', value: 19 }
   # This alert is about a whole cluster. Only its leader has a recent time.
   - interval: 1m
     input_series:

@@ -16,4 +16,5 @@ mod libraries;
 mod life;
 mod migration;
 mod objects;
+mod quotas;
 mod undo;

@@ -6,8 +6,8 @@ use dkv::kv::{
     TXN_OPS_MAX,
 };
 use dkv::machine::{
-    Command, Level, Machine, Op, OpOutcome, Outcome, Refusal, Response, Setting, Snapshot, Txn, TxnOutcome,
-    check_txn,
+    Command, Level, LimitChange, Machine, Mode, Op, OpOutcome, Outcome, Principal, Quota, RateLimit, Refusal,
+    Response, Setting, Snapshot, Txn, TxnOutcome, check_txn,
 };
 use dkv::raft::{Index, Term};
 use proptest::collection::vec;
@@ -120,6 +120,20 @@ fn commands_keep_their_bytes() {
         (Command::Configure(Setting::ReadLeaseMillis(500)), "02 09 04 500:4"),
         (Command::ReadLease { term: Term(3), millis: 500 }, "02 0a 3:8 500:4"),
         (Command::ReleaseReadLease(Term(3)), "02 0b 3:8"),
+        (
+            Command::Limit(LimitChange::SetQuota(Quota::new("a".into(), Some(5), None, Mode::LogOnly))),
+            "02 0c 00 1:4 61 01 5:8 00 01",
+        ),
+        (Command::Limit(LimitChange::RemoveQuota("a".into())), "02 0c 01 1:4 61"),
+        (
+            Command::Limit(LimitChange::SetRate(RateLimit::new(Principal::User("a".into()), Mode::Enforce))),
+            "02 0c 02 00 1:4 61 00 00 00 00",
+        ),
+        (
+            Command::Limit(LimitChange::RemoveRate(Principal::Address([10, 0, 0, 7].into()))),
+            "02 0c 03 02 0:8 0000ffff0a000007",
+        ),
+        (Command::CountQuota, "02 0d"),
     ];
     for (command, text) in pinned {
         assert_eq!(to_bytes(&command), bytes_of(text), "{command:?}");
@@ -153,6 +167,8 @@ fn responses_keep_their_bytes() {
         (Outcome::Refused(Refusal::TooManyKeys), "02 9:8 02 08"),
         (Outcome::Refused(Refusal::TooManyBytes), "02 9:8 02 09"),
         (Outcome::Refused(Refusal::LeaseFull), "02 9:8 02 0a"),
+        (Outcome::Refused(Refusal::TooManyRules), "02 9:8 02 0c"),
+        (Outcome::Refused(Refusal::RuleNotFound), "02 9:8 02 0d"),
     ];
     for (outcome, text) in pinned {
         let response = from_bytes::<Response>(&bytes_of(text)).expect(text);

@@ -1,10 +1,11 @@
 //! The daily tools of operators: logs, traces, `dkv top` and `dkv du`, the commands for keys and users,
-//! scheduled backups and undo.
+//! quotas and rate limits, scheduled backups and undo.
 
 mod backups;
 mod breakdown;
 mod collector;
 mod commands;
+mod limits;
 mod logs;
 mod s3;
 mod s3_faults;

@@ -44,6 +44,7 @@ fn a_takeover_keeps_revisions_history_and_leases() {
     for line in ["put a 1", "del old/1 --prefix", &format!("put a 2 --lease {old_lease}"), "compact 4"] {
         etcd.run(line);
     }
+    target.run_dkv("quota set new/ --keys 1");
     start(&target, &etcd);
 
     target.restart();
@@ -63,6 +64,9 @@ fn a_takeover_keeps_revisions_history_and_leases() {
     finish(&target);
     target.run("put c 1");
     assert_eq!(target.revision(), last + 1);
+    let space = parse(&target.run_dkv("du new/ --json"));
+    assert_eq!(space["quotas"][0]["keys"], space["total"]["keys"]);
+    fails(target.etcdctl("put new/late 1"), "quota exceeded");
     assert_eq!([target.keys(6), target.keys(last)], [etcd.keys(6), etcd.keys(0)]);
     assert_eq!(target.leases(), etcd.leases());
     assert!(target.run(&format!("lease timetolive {unused_lease}")).contains("TTL(900s)"));
