@@ -4,9 +4,8 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 use super::auth_error::AuthError;
+use super::limits::{Excess, Principal, Quota, RateLimit};
 use super::meta::Level;
-use super::quotas::{Excess, Quota};
-use super::rate_limits::{Principal, RateLimit};
 use super::settings::Setting;
 use super::takeover_error::TakeoverError;
 use crate::kv::{

@@ -15,7 +15,7 @@
 //! | `removal` | finds the rows that a command will replace |
 //! | `level_1` | the commands that the store evaluates |
 //! | `meta`, `settings`, `region`, `history`, `leases` | the content of the tables |
-//! | `quotas`, `rate_limits` | the limits on the keys of a prefix, and on the requests of a client |
+//! | `limits`, `quotas`, `rate_limits` | the limits on the keys of a prefix, and on the requests of a client |
 //! | `replay`, `mirror` | repeat etcd's revisions: in a new store, and through the log |
 //! | [`watch`] | delivers events to watchers; it reads views and is not replicated |
 //! | `lock`, `lowering` | what a member proposes for locks and elections, and for a transaction at level 1; they are not replicated either |
@@ -45,6 +45,7 @@ mod index;
 mod journal;
 mod leases;
 mod level_1;
+mod limits;
 pub(crate) mod lock;
 pub(crate) mod lowering;
 mod meta;
@@ -94,6 +95,7 @@ pub use self::index::{IndexRow, Reference};
 pub(crate) use self::index::{Indexed, Value, verdict};
 pub use self::leases::{Lease, LeaseChange, TICK, TTL_SECONDS_MAX};
 use self::level_1::DryRun;
+pub use self::limits::{Excess, Mode, Principal, Quota, RateLimit, Resource};
 pub use self::meta::{Level, Meta, members_digest};
 #[cfg(feature = "server")]
 pub(crate) use self::mirror::FOREIGN_REVISION_MAX;
@@ -101,10 +103,9 @@ pub(crate) use self::mirror::Mirror;
 use self::quotas::QuotaIndex;
 #[cfg(feature = "server")]
 pub(crate) use self::quotas::is_quota_row;
-pub use self::quotas::{Excess, Mode, Quota, QuotaState, QuotaUsage, Resource, recount_quotas};
+pub use self::quotas::{QuotaState, QuotaUsage, recount_quotas};
 #[cfg(feature = "server")]
 pub(crate) use self::rate_limits::RATE_LIMITS_ROW;
-pub use self::rate_limits::{Principal, RateLimit};
 pub use self::reference::ReferenceEngine;
 pub use self::region::{InvalidRegion, Region};
 pub(crate) use self::removal::{Place, Removal};

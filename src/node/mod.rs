@@ -15,7 +15,7 @@
 //! | [`client`], `settings` | the handle for requests to a server; what a server is started with |
 //! | [`membership`], [`recorder`] | the threads that admit peers and that record inputs |
 //! | `process` | starts threads, and carries their errors to the server |
-//! | [`metrics`], [`quota`], [`status`] | the figures that a server reports |
+//! | `limits`, [`metrics`], [`quota`], [`status`] | the figures that a server reports |
 //! | `storage` | the write-ahead log, the engines, snapshots and other files of a data directory |
 //! | `durations`, `error`, `instruments`, `runtime` | the parser of durations; why a server stops; counters and histograms; the runtime of a thread |
 //!

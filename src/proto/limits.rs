@@ -1,6 +1,6 @@
 //! Quotas and rate limits as text, for errors, logs and commands.
 
-use std::fmt::{self, Display};
+use core::fmt::{self, Display};
 
 use super::dkv::{Principal, Quota, RateLimit};
 

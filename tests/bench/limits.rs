@@ -1,7 +1,7 @@
 //! Measures what quotas and rate limits cost, and how well a rate limit shields other clients.
 //!
 //! ```sh
-//! cargo bench --bench limits -- DKV [OTHER_DKV]
+//! cargo bench --profile dev --bench limits -- DKV [OTHER_DKV]
 //! ```
 //!
 //! Each cluster has three members in memory, with their logs on disk. The compared loads take turns in short rounds, so
@@ -112,6 +112,7 @@ async fn measure_cpu(program: &str, other: Option<&String>) -> Result<()> {
 
     let mut costs = vec![Vec::new(); clusters.len()];
     for round in 0..CPU_ROUNDS {
+        eprint!("round {round} of {CPU_ROUNDS}\r");
         for ((_, cluster), costs) in clusters.iter().zip(&mut costs) {
             costs.push(cluster.cpu_per_put(round).await?);
         }

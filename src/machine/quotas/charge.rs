@@ -7,10 +7,11 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::{iter, ptr};
 
+use super::QuotaUsage;
 use super::rows::{self, Listed, Page};
-use super::{Excess, Mode, Quota, QuotaUsage, Resource};
 use crate::kv::EngineError;
 use crate::machine::effects::Effects;
+use crate::machine::limits::{Excess, Mode, Quota, Resource};
 use crate::machine::rules::Rules;
 use crate::machine::tables::{RowChange, Table, Tables};
 use crate::raft::Bytes;

@@ -2,7 +2,7 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | this one | the types, and the commands that set, remove and count a quota |
+//! | this one | the state of a quota, and the commands that set, remove and count it |
 //! | `rows` | how the `Meta` table stores quotas |
 //! | `charge` | adds the changes of an entry to the quotas, and finds the quota that they exceed |
 //!
@@ -24,53 +24,18 @@ pub(super) use self::rows::is_counting;
 pub(crate) use self::rows::is_quota_row;
 use super::command::Refusal;
 use super::evaluate::Halt;
+use super::limits::Quota;
 use super::tables::{RowChange, TableEngine, Tables, commit_rows};
-use crate::codec::kv::{wire_fields, wire_variants};
-use crate::codec::{DecodeError, Reader, Wire, Writer};
 use crate::kv::{EngineError, KeyRange, after_prefix};
 use crate::raft::Bytes;
-
-/// What a quota or a rate limit does with a request that exceeds it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-#[non_exhaustive]
-pub enum Mode {
-    /// The request is counted and refused.
-    Enforce,
-    /// The request is counted, and goes on.
-    LogOnly,
-}
-
-/// What a quota limits.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-#[non_exhaustive]
-pub enum Resource {
-    /// The number of live keys.
-    Keys,
-    /// The total length of their names and values.
-    Bytes,
-}
-
-/// The limits of one prefix.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-#[non_exhaustive]
-pub struct Quota {
-    /// The empty prefix covers all keys.
-    pub prefix: Bytes,
-    /// The most keys, if that is limited.
-    pub keys_max: Option<u64>,
-    /// The most bytes, if that is limited.
-    pub bytes_max: Option<u64>,
-    /// Whether the limits are enforced.
-    pub mode: Mode,
-}
 
 /// What a quota has counted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub struct QuotaUsage {
-    /// See [`Resource::Keys`].
+    /// The number of live keys.
     pub keys: u64,
-    /// See [`Resource::Bytes`].
+    /// The total length of their names and values.
     pub bytes: u64,
     /// How many writes of clients have exceeded the quota since it was last changed, in either mode.
     pub exceeded: u64,
@@ -86,46 +51,6 @@ pub struct QuotaState {
     pub uncounted: Option<Bytes>,
     /// The usage of the counted keys.
     pub usage: QuotaUsage,
-}
-
-/// Why a quota has refused a write.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-#[non_exhaustive]
-pub struct Excess {
-    /// The last prefix whose quota refuses the write. Among nested prefixes, that is the innermost one.
-    pub prefix: Bytes,
-    /// The unit of the numbers below.
-    pub resource: Resource,
-    /// The quota's limit.
-    pub limit: u64,
-    /// The counted usage before the write.
-    pub used: u64,
-    /// What the write would add.
-    pub added: u64,
-}
-
-wire_variants! {
-    Mode, 1, {
-        0 => Enforce {};
-        1 => LogOnly {};
-    }
-    Resource, 1, {
-        0 => Keys {};
-        1 => Bytes {};
-    }
-}
-
-wire_fields! {
-    Quota<>, 7, { prefix, keys_max, bytes_max, mode };
-    Excess<>, 29, { prefix, resource, limit, used, added };
-}
-
-impl Quota {
-    /// A quota with these values.
-    #[must_use]
-    pub fn new(prefix: Bytes, keys_max: Option<u64>, bytes_max: Option<u64>, mode: Mode) -> Quota {
-        Quota { prefix, keys_max, bytes_max, mode }
-    }
 }
 
 impl QuotaState {

@@ -14,10 +14,11 @@ use alloc::format;
 use alloc::vec::Vec;
 use core::fmt::Display;
 
-use super::{Quota, QuotaState, QuotaUsage};
+use super::{QuotaState, QuotaUsage};
 use crate::codec::kv::wire_fields;
 use crate::codec::{DecodeError, Reader, Wire, from_bytes, to_bytes};
 use crate::kv::{EngineError, Key};
+use crate::machine::limits::Quota;
 use crate::machine::tables::{Row, RowChange, Table, Tables};
 use crate::raft::Bytes;
 

@@ -274,7 +274,9 @@ fn a_client_over_its_rate_can_still_release_its_locks() {
 #[tokio::test]
 #[ignore = "slow"]
 async fn an_import_waits_for_its_rate_and_keeps_its_pages() {
-    let [source, target] = ["", ""].map(Member::in_memory);
+    let scratch = Scratch::new("rate-import");
+    let [source, target] = ["source", "target"]
+        .map(|name| Member::alone(&scratch.path().join(name), &["--initial-cluster-token", name]));
     source.put("other", "v");
     requests::fill(&source.connect().await, "many", 1000, 10).await;
     (0..3).for_each(|_| source.retry(&["lease", "grant", "600"]));
