@@ -90,7 +90,7 @@ impl Buckets {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Clients {
     shared: Buckets,
-    /// Under the default limit, each client has its own buckets while this map has room.
+    /// Under the default limit, each client has its own buckets until this map is full.
     own: BTreeMap<Principal, Buckets>,
     /// A full map is searched for idle clients at most once in a window.
     next_sweep: Duration,

@@ -229,7 +229,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
         let expected = evaluate_txn(before.engine(), &state.txn);
         let viewed = state.view.map(|view| view.position().revision);
         let is_right = match (&result, &expected) {
-            // The checker has judged the quotas at the entry.
+            // The checker has verified this refusal at its entry.
             (Ok(Response { outcome: Outcome::OverQuota(_), .. }), _) => true,
             (Ok(response), Ok(outcome)) => response.outcome == Outcome::Txn(outcome.clone()),
             // The view answers a read at its revision, which a store without history has left by now.
