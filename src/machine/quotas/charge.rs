@@ -9,7 +9,7 @@ use core::{iter, ptr};
 
 use super::QuotaUsage;
 use super::rows::{self, Listed, Page};
-use crate::kv::EngineError;
+use crate::kv::{EngineError, Key};
 use crate::machine::effects::Effects;
 use crate::machine::limits::{Excess, Mode, Quota, Resource};
 use crate::machine::rules::Rules;
@@ -22,8 +22,16 @@ pub(in crate::machine) struct QuotaIndex {
     /// The bytes of the row from which the list was decoded.
     source: Bytes,
     list: Vec<Listed>,
-    /// For each quota, the position of the innermost quota that encloses it.
-    parents: Vec<Option<usize>>,
+    /// One node for each quota of the list.
+    tree: Vec<Node>,
+}
+
+/// What a search reads of a quota. It is small, because a search spends most of its time on cache misses.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+struct Node {
+    prefix: Key,
+    /// The position of the innermost quota that encloses this one.
+    parent: Option<usize>,
 }
 
 /// A change of usage.
@@ -72,22 +80,23 @@ impl QuotaIndex {
     }
 
     fn decode(source: Bytes) -> Result<QuotaIndex, EngineError> {
-        let mut index = QuotaIndex { list: Vec::new(), parents: Vec::new(), source };
+        let mut index = QuotaIndex { list: Vec::new(), tree: Vec::new(), source };
         for listed in rows::decode_list(&index.source)? {
+            let prefix = Key::from(&listed.quota.prefix);
             // The list is sorted, so the index already has every quota that encloses this one.
-            let parent = index.positions_of(&listed.quota.prefix).next();
-            index.parents.push(parent);
+            let parent = index.positions_of(&prefix).next();
+            index.tree.push(Node { prefix, parent });
             index.list.push(listed);
         }
         Ok(index)
     }
 
     /// The positions of the quotas of a key, from the innermost one on.
-    fn positions_of(&self, key: &[u8]) -> impl Iterator<Item = usize> {
+    fn positions_of(&self, key: &Key) -> impl Iterator<Item = usize> {
         // Each prefix of the key is also a prefix of the last quota that does not follow the key.
-        let last = self.list.partition_point(|listed| listed.quota.prefix.as_slice() <= key).checked_sub(1);
-        iter::successors(last, |position| self.parents[*position])
-            .skip_while(|position| !key.starts_with(&self.list[*position].quota.prefix))
+        let last = self.tree.partition_point(|node| node.prefix <= *key).checked_sub(1);
+        iter::successors(last, |position| self.tree[*position].parent)
+            .skip_while(|position| !key.starts_with(&self.tree[*position].prefix))
     }
 
     /// Adds the new usage to the effects of an entry. If a quota refuses the entry, its effects are replaced by those
