@@ -11,7 +11,7 @@ impl Display for Principal {
     }
 }
 
-/// Such as `100 keys, 4096 bytes, log only`.
+/// Lists the limits that are set and the mode, such as `100 keys, 4096 bytes, log only`.
 fn describe(limits: &[(Option<u64>, &str)], is_log_only: bool) -> String {
     let present = limits.iter().filter_map(|(limit, unit)| limit.map(|limit| format!("{limit} {unit}")));
     let mut parts = Vec::from_iter(present);

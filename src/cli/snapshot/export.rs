@@ -12,7 +12,7 @@ use crate::cli::scratch;
 use crate::cli::snapshot_file::progress;
 use crate::geo;
 use crate::kv::View;
-use crate::machine::Meta;
+use crate::machine::{Meta, QuotaState, RateLimit};
 use crate::node::backup::{Progress, Summary, sha256};
 use crate::node::disk::{create_for_owner, sync_parent};
 use crate::node::etcd::export::write;
@@ -116,6 +116,9 @@ fn report(
     }
     for geo::Peer { name, .. } in geo::State::of(head)?.peers {
         text += &format!("Warning: the link to cluster {name:?} was dropped, because etcd has no links.\n");
+    }
+    if !QuotaState::all(head)?.is_empty() || !RateLimit::all(head)?.is_empty() {
+        text += "Warning: etcd will not enforce the quotas of prefixes or the rate limits.\n";
     }
     if size_bytes > ETCD_QUOTA_BYTES {
         let size_mib = size_bytes.div_ceil(1 << 20);

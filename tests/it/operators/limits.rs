@@ -107,7 +107,8 @@ fn rules_survive_restarts_and_every_kind_of_restore() {
         assert_eq!(usage(&node.json("du --file backup")), latest);
 
         let offline = |line: &str| succeed(dkv(scratch.path()).args(words(line)));
-        offline("snapshot export backup etcd.db");
+        let report = offline("snapshot export backup etcd.db");
+        assert!(report.contains("Warning: etcd will not enforce the quotas"), "{report}");
         let earlier = json!([["a", 1, 1002, 0]]);
         for (name, source, expected) in [
             ("plain", "backup", &latest),
