@@ -13,7 +13,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 use std::{env, fs};
 
-use tokio::task::JoinSet;
+use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{interval, sleep};
 use tonic::transport::{Channel, Endpoint};
 
@@ -27,8 +27,9 @@ const CLIENTS: usize = 64;
 const PUTS_PER_CLIENT: usize = 50;
 const CPU_ROUNDS: usize = 100;
 
-/// The writes per second of the limited client, and of the client beside it.
-const LIMITED_RATE: u32 = 100;
+/// The writes per second that the limit allows, that a flood tries to send, and that the client beside it sends.
+const LIMITED_RATE: u32 = 80;
+const FLOOD_RATE: u32 = 10_000;
 const NEIGHBOUR_RATE: u32 = 197;
 const LATENCY_ROUNDS: usize = 10;
 const ROUND_SECONDS: u32 = 2;
@@ -127,12 +128,29 @@ async fn measure_cpu(program: &str, other: Option<&String>) -> Result<()> {
     Ok(())
 }
 
-/// Puts from the address `127.0.0.HOST` at a fixed rate, without waiting for replies. Returns the latency of each
-/// success. Each client has a runtime of its own, so that one does not queue behind the other.
+/// What one client has measured.
+#[derive(Default)]
+struct Measured {
+    /// The latency of each put that succeeded.
+    latencies: Vec<Duration>,
+    /// The time until the last reply. A client that lacks CPU falls behind its rate.
+    elapsed: Duration,
+}
+
+impl Measured {
+    fn add(&mut self, round: Measured) {
+        self.latencies.extend(round.latencies);
+        self.elapsed += round.elapsed;
+    }
+}
+
+/// Puts from the address `127.0.0.HOST` at a fixed rate, without waiting for replies. Each client has a runtime of its
+/// own, so that one does not queue behind the other.
 #[tokio::main(flavor = "current_thread")]
-async fn load(host: u8, rate: u32) -> Result<Vec<Duration>> {
+async fn load(host: u8, rate: u32) -> Result<Measured> {
     let endpoint = Endpoint::from_shared(format!("http://127.0.0.1:{FIRST_PORT}"))?;
     let channel = endpoint.local_address(Some([127, 0, 0, host].into())).connect().await?;
+    let start = Instant::now();
     let mut ticks = interval(Duration::from_secs(1) / rate);
     let mut puts = JoinSet::new();
     for number in 0..rate * ROUND_SECONDS {
@@ -141,31 +159,35 @@ async fn load(host: u8, rate: u32) -> Result<Vec<Duration>> {
         let reply = call::<()>(channel.clone(), PUT, put(format!("/{host}/{number}"), 256));
         puts.spawn(async move { reply.await.ok().map(|()| sent.elapsed()) });
     }
-    Ok(puts.join_all().await.into_iter().flatten().collect())
+    let latencies = puts.join_all().await.into_iter().flatten().collect();
+    Ok(Measured { latencies, elapsed: start.elapsed() })
 }
 
 async fn measure_latency(program: &str) -> Result<()> {
     let cluster = Cluster::start(program, 0).await?;
     cluster.dkv(&format!("limit set address 127.0.0.2 --writes {LIMITED_RATE}"))?;
-    let cases =
-        [("within its rate", 2, 1), ("at 100 times its rate", 2, 100), ("as fast, without a limit", 3, 100)];
-    let mut latencies = cases.map(|_| Vec::new());
-    let mut admitted = cases.map(|_| 0);
-    for _ in 0..LATENCY_ROUNDS {
-        for (at, (_, host, factor)) in cases.into_iter().enumerate() {
-            let noisy = tokio::task::spawn_blocking(move || load(host, factor * LIMITED_RATE));
-            let neighbour = tokio::task::spawn_blocking(|| load(1, NEIGHBOUR_RATE)).await??;
-            assert_eq!(neighbour.len(), (NEIGHBOUR_RATE * ROUND_SECONDS) as usize, "a put has failed");
-            latencies[at].extend(neighbour);
-            admitted[at] += noisy.await??.len();
+    let cases = [
+        ("a client within its limit", 2, LIMITED_RATE),
+        ("a flood with a limit", 2, FLOOD_RATE),
+        ("a flood without a limit", 3, FLOOD_RATE),
+    ];
+    let mut results = cases.map(|_| (Measured::default(), Measured::default()));
+    for round in 0..LATENCY_ROUNDS {
+        eprint!("round {round} of {LATENCY_ROUNDS}\r");
+        for ((_, host, rate), (noisy, neighbour)) in cases.into_iter().zip(&mut results) {
+            let noise = spawn_blocking(move || load(host, rate));
+            neighbour.add(spawn_blocking(|| load(1, NEIGHBOUR_RATE)).await??);
+            noisy.add(noise.await??);
             sleep(Duration::from_millis(500)).await;
         }
     }
-    for (at, (name, ..)) in cases.into_iter().enumerate() {
-        report(
-            &format!("beside a client {name} ({} puts admitted)", admitted[at]),
-            latencies[at].iter().copied(),
-        );
+    let puts_at = |rate: u32| (rate * ROUND_SECONDS) as usize * LATENCY_ROUNDS;
+    for ((name, _, rate), (noisy, neighbour)) in cases.into_iter().zip(results) {
+        assert_eq!(neighbour.latencies.len(), puts_at(NEIGHBOUR_RATE), "a put has failed");
+        let sent = puts_at(rate) as f64 / noisy.elapsed.as_secs_f64();
+        let admitted = noisy.latencies.len() as f64 / noisy.elapsed.as_secs_f64();
+        let title = format!("beside {name} ({sent:.0} puts/s sent, {admitted:.0} admitted)");
+        report(&title, neighbour.latencies.into_iter());
     }
     Ok(())
 }
@@ -175,6 +197,7 @@ async fn main() -> Result<()> {
     // cargo adds `--bench`.
     let arguments = Vec::from_iter(env::args().skip(1).filter(|argument| argument != "--bench"));
     let program = arguments.first().ok_or("usage: limits DKV [OTHER_DKV]")?;
-    measure_cpu(program, arguments.get(1)).await?;
-    measure_latency(program).await
+    // The latency comes first, because a disk may still be slow after the many writes of the other part.
+    measure_latency(program).await?;
+    measure_cpu(program, arguments.get(1)).await
 }
