@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use crate::kit::browser::Browser;
 use crate::kit::programs::{has, program};
-use crate::kit::{Dkv, Guard, Up, eventually, free_port, http, initial_cluster};
+use crate::kit::{Dkv, Guard, LAST_BLOCKED_PORT, Up, eventually, free_port, http, initial_cluster};
 
 /// A JavaScript expression for the elements of all members.
 const MEMBERS: &str = "[...document.querySelectorAll('.member')]";
@@ -261,4 +261,13 @@ fn one_member_tells_of_all_over_tls() {
         }
     }
     panic!("no status of {missing:?}");
+}
+
+#[test]
+#[ignore = "slow"]
+fn opening_a_blocked_port_fails_with_the_cause() {
+    let Some(browser) = Browser::start() else { return };
+    let url = format!("http://127.0.0.1:{LAST_BLOCKED_PORT}/");
+    let error = browser.try_open(&url).expect_err("the browser refuses to connect");
+    assert!(error.contains("ERR_UNSAFE_PORT"), "{error}");
 }

@@ -77,8 +77,21 @@ impl Browser {
         self.ask(method, what, body).unwrap_or_else(|error| panic!("{error}"))
     }
 
+    /// Loads a page, or returns why the browser could not.
+    pub(crate) fn try_open(&self, url: &str) -> Result<(), String> {
+        self.ask("POST", "url", &json!({ "url": url }))?;
+        // For some failures the driver reports success, and the browser shows its own error page.
+        if self.run("return location.protocol") == "chrome-error:" {
+            return Err(self.run("return document.body.innerText").to_string());
+        }
+        Ok(())
+    }
+
+    #[track_caller]
     pub(crate) fn open(&self, url: &str) {
-        self.call("POST", "url", &json!({ "url": url }));
+        if let Err(error) = self.try_open(url) {
+            panic!("cannot open {url}: {error}");
+        }
     }
 
     /// Runs a script in the page, and returns its value.

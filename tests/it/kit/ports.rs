@@ -5,8 +5,12 @@ use std::ops::Range;
 use std::process;
 use std::sync::atomic::{AtomicU32, Ordering};
 
+/// Browsers refuse to connect to the ports of some other protocols. This is the highest of them.
+pub(crate) const LAST_BLOCKED_PORT: u32 = 10_080;
+
 /// The ports of tests. The benchmarks use ports above them, and outgoing connections those from 32768 on.
-const PORTS: Range<u32> = 10_000..22_000;
+const PORTS: Range<u32> = 10_100..22_000;
+const _: () = assert!(PORTS.start > LAST_BLOCKED_PORT, "a test may open any of its ports in a browser");
 
 /// The first of `count` ports that are unused, and that no other test of this process gets.
 fn free_ports(count: u32) -> u16 {
