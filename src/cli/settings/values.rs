@@ -9,6 +9,7 @@ use std::time::Duration;
 use super::{Found, Source, etcd};
 use crate::api::RequestLimits;
 use crate::embed::config::api::KEEPALIVE_RANGE;
+use crate::embed::config::engine::size;
 use crate::embed::config::history::PROGRESS_INTERVAL_MIN;
 use crate::embed::config::tls::VALIDITY_YEARS_MAX;
 use crate::kv::check::TXN_OPS_CEILING;
@@ -20,7 +21,10 @@ pub(super) const RETENTION: &str = "auto-compaction-retention";
 pub(super) fn translate(found: &mut Found, is_duration: bool) -> Option<String> {
     let text = found.text();
     let (value, change) = match etcd::stable(&found.setting) {
-        "max-request-bytes" => limit(&text, RequestLimits::REQUEST_BYTES_CEILING as i128)?,
+        "max-request-bytes" => {
+            let bytes = size(&text).map_or_else(|_| text.clone(), |bytes| bytes.to_string());
+            limit(&bytes, RequestLimits::REQUEST_BYTES_CEILING as i128)?
+        }
         "max-txn-ops" => limit(&text, TXN_OPS_CEILING as i128)?,
         "auth-token-ttl" => limit(&text, u32::MAX.into())?,
         "self-signed-cert-validity" => limit(&text, VALIDITY_YEARS_MAX.into())?,

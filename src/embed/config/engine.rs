@@ -1,6 +1,8 @@
 //! The flags that choose a member's engine and its memory.
 
+use std::fmt::Debug;
 use std::io;
+use std::ops::RangeBounds;
 use std::path::Path;
 
 use clap::ArgAction::Set;
@@ -55,19 +57,40 @@ pub(crate) fn engine(text: &str) -> Result<EngineKind, &'static str> {
 /// Parses a number of bytes, with an optional unit.
 pub(crate) fn size(text: &str) -> Result<u64, &'static str> {
     let text = text.trim();
+    let text = text.strip_prefix('+').unwrap_or(text);
     let (digits, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
     let factor: Option<u64> = match unit.trim_start().to_ascii_lowercase().as_str() {
         "" | "b" => Some(1),
         "kib" | "ki" => Some(1 << 10),
         "mib" | "mi" => Some(1 << 20),
         "gib" | "gi" => Some(1 << 30),
+        "tib" | "ti" => Some(1 << 40),
         "kb" => Some(1_000),
         "mb" => Some(1_000_000),
         "gb" => Some(1_000_000_000),
+        "tb" => Some(1_000_000_000_000),
+        // Kubernetes reads these as powers of 1000, and Docker and systemd as powers of 1024.
+        "k" | "m" | "g" | "t" => return Err("the unit is ambiguous: write it in full, such as GiB or GB"),
         _ => None,
     };
     let bytes = digits.parse::<u64>().ok().zip(factor).and_then(|(count, factor)| count.checked_mul(factor));
     bytes.ok_or("expected a whole number of bytes, KiB, MiB or GiB, such as 256MiB")
+}
+
+/// Parses a quota, which may also be a negative number, as in etcd.
+pub(super) fn quota_size(text: &str) -> Result<i128, &'static str> {
+    text.parse().or_else(|_| size(text).map(i128::from))
+}
+
+/// Returns a parser for the sizes in a range.
+pub(crate) fn size_in<T: TryFrom<u64>>(
+    range: impl RangeBounds<u64> + Debug + Clone,
+) -> impl Fn(&str) -> Result<T, String> + Clone {
+    move |text| {
+        let bytes = size(text)?;
+        let fitting = T::try_from(bytes).ok().filter(|_| range.contains(&bytes));
+        fitting.ok_or_else(|| format!("{bytes} is not in {range:?}"))
+    }
 }
 
 /// Parses the size of a cache.
@@ -125,7 +148,7 @@ mod tests {
         {
             assert_eq!(size(text), Ok(bytes));
         }
-        for text in ["", "MiB", "-1", "1.5GiB", "1 parsec", "99999999999999GiB"] {
+        for text in ["", "MiB", "-1", "1.5GiB", "8G", "1 parsec", "99999999999999GiB"] {
             assert!(size(text).is_err(), "{text}");
         }
         assert!(cache_size("1023KiB").is_err());

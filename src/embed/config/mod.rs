@@ -88,9 +88,9 @@ pub(crate) struct Config {
     /// snapshot; on disk, take a checkpoint after this many or 32 MiB
     #[arg(long, value_name = "ENTRIES", default_value_t = 100_000)]
     pub(super) snapshot_count: u64,
-    /// Reject puts when keys, values, leases and history take more than this; -1 means no limit, and 0 a third of the
-    /// memory limit, or no limit for an engine on disk. In memory, at most half of the memory limit applies
-    #[arg(long, value_name = "BYTES", default_value_t = 0, allow_negative_numbers = true)]
+    /// Reject puts when keys, values, leases and history take more than this, such as 8GiB; -1 means no limit, and 0 a
+    /// third of the memory limit, or no limit for an engine on disk. In memory, at most half of the memory limit applies
+    #[arg(long, value_name = "SIZE", default_value_t = 0, value_parser = engine::quota_size, allow_negative_numbers = true)]
     pub(super) quota_backend_bytes: i128,
     /// Additional addresses that serve only metrics, health checks and the status page; plain HTTP unless the
     /// scheme is https
@@ -122,7 +122,7 @@ pub(crate) struct Config {
     #[arg(long, value_name = "FILE")]
     pub(super) record: Option<PathBuf>,
     /// Stop recording before the file exceeds this size
-    #[arg(long, value_name = "BYTES", default_value_t = 1 << 30)]
+    #[arg(long, value_name = "SIZE", default_value_t = 1 << 30, value_parser = engine::size)]
     pub(super) record_bytes: u64,
     /// Whether the program runs under the name `etcd`.
     #[arg(skip)]
