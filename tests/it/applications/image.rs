@@ -1,4 +1,5 @@
 //! Checks the Dockerfile's images without a container engine. It lays out the image `etcd` in a directory, and runs it.
+//! `.ci/check-release` runs the real images.
 
 use std::fs;
 use std::process::Command;
@@ -26,14 +27,14 @@ impl Image {
         let root = Scratch::new("image");
         fs::create_dir_all(root.join("usr/local/bin")).expect("there is space");
         let shell = |script: &str| succeed(isolated("sh", root.path()).args(["-c", script, DKV]));
-        for copy in instructions("etcd", "COPY").iter().filter_map(|it| it.strip_suffix(" /usr/local/bin/")) {
-            for (_, name) in copy.split(' ').filter_map(|source| source.rsplit_once('/')) {
-                // A child copies the program. A file that this process writes could be busy in another test's fork.
-                let source = if name == "dkv" { "$0".to_owned() } else { format!("$(command -v {name})") };
-                shell(&format!("cp \"{source}\" usr/local/bin"));
-            }
+        for copy in instructions("etcd", "COPY") {
+            let Some((source, target)) = copy.split_once(" /usr/local/bin/") else { continue };
+            let (_, name) = source.rsplit_once('/').expect("the source is in a folder");
+            // A child copies the program. A file that this process writes could be busy in another test's fork.
+            let source = if name == "dkv" { "$0".to_owned() } else { format!("$(command -v {name})") };
+            shell(&format!("cp \"{source}\" usr/local/bin/{target}"));
         }
-        shell(&instructions("etcd", "RUN").join(" && ").replace(" /", " ./"));
+        shell(&format!("mkdir -p .{}", instructions("etcd", "WORKDIR")[0]));
         Image(root)
     }
 
@@ -62,6 +63,22 @@ fn the_default_image_is_unprivileged_and_the_other_is_called_like_etcds() {
     for keyword in ["USER", "ENTRYPOINT", "VOLUME"] {
         assert!(instructions("etcd", keyword).is_empty(), "{keyword}");
     }
+}
+
+#[test]
+fn a_release_is_built_with_the_rust_version_of_the_crate() {
+    let image = concat!("image: rust:", env!("CARGO_PKG_RUST_VERSION"), "-");
+    assert!(read(".github/workflows/release.yml").contains(image));
+}
+
+#[test]
+fn a_release_gets_manual_pages_for_nested_commands_too() {
+    let scratch = Scratch::new("manual-pages");
+    let write = |to: &str| output(isolated(DKV, scratch.path()).args(["completions", "--man-pages", to]));
+    assert!(write("man/man1").status.success());
+    let page = fs::read_to_string(scratch.join("man/man1/dkv-snapshot-restore.1")).expect("the page exists");
+    assert!(page.contains(r"\-\-data\-dir"), "{page}");
+    assert_eq!(write("man/man1/dkv.1").status.code(), Some(1));
 }
 
 #[test]
