@@ -381,8 +381,8 @@ fn broken_links(folder: &Path, text: &str) -> Vec<String> {
 
 #[test]
 fn documents_link_to_what_exists() {
-    let mut documents = files(&["docs", "models", "proofs", "tests"], "md");
-    documents.extend(["README.md"].map(|name| {
+    let mut documents = files(&[".github", "docs", "models", "proofs", "tests"], "md");
+    documents.extend(["CHANGELOG.md", "README.md"].map(|name| {
         (
             name.to_string(),
             fs::read_to_string(root().join(name)).unwrap_or_else(|error| panic!("{name}: {error}")),
