@@ -34,6 +34,8 @@ pub(crate) struct Options {
     /// The data directory, for temporary files.
     pub(crate) directory: PathBuf,
     pub(crate) etcd_version: EtcdVersion,
+    /// The heading of the status page.
+    pub(crate) cluster_name: Option<String>,
     /// The corruption checks, for the metrics.
     pub(crate) checks: Checks,
     pub(crate) limits: RequestLimits,

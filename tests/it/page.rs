@@ -31,12 +31,44 @@ fn resize(browser: &Browser, width: u32, height: u32) {
     browser.call("POST", "goog/cdp/execute", &command);
 }
 
+/// Freezes the logs of a cluster that takes writes at the start of a slide, on a wide and on a narrow screen.
+fn assert_sliding_boxes_cover_nothing(browser: &Browser) {
+    let set_motion = |value: &str| {
+        let media = json!({ "features": [{ "name": "prefers-reduced-motion", "value": value }] });
+        browser.call(
+            "POST",
+            "goog/cdp/execute",
+            &json!({ "cmd": "Emulation.setEmulatedMedia", "params": media }),
+        );
+    };
+    let script = "const done = arguments[0];
+        const look = () => {
+            const slides = document.querySelector('.strip').getAnimations();
+            if (slides.length === 0) return setTimeout(look, 50);
+            // This is the longest slide, which a burst of writes causes.
+            slides.forEach((slide) => slide.effect.setKeyframes({ transform: ['translateX(144px)', 'none'] }));
+            document.getAnimations().forEach((animation) => { animation.currentTime = 0; });
+            const { right, top, height } = document.querySelector('.entries').getBoundingClientRect();
+            const covers = document.elementsFromPoint(right + 8, top + height / 2).some((it) => it.matches('.strip'));
+            const overflows = document.documentElement.scrollWidth > innerWidth;
+            document.getAnimations().forEach((animation) => animation.finish());
+            done({ covers, overflows });
+        };
+        look();";
+    set_motion("no-preference");
+    for width in [360, 1000] {
+        resize(browser, width, 900);
+        let found = browser.call("POST", "execute/async", &json!({ "script": script, "args": [] }));
+        assert_eq!(found, json!({ "covers": false, "overflows": false }), "at {width} pixels");
+    }
+    set_motion("reduce");
+}
+
 #[test]
 #[ignore = "slow"]
 fn a_person_sees_a_minority_starve_and_all_become_equal() {
     let Some(browser) = Browser::start() else { return };
     let up = Up::start_with("page", &["--demo"]);
-    resize(&browser, 1240, 625);
     browser.open(&up.page);
     browser.await_true(&format!("{MEMBERS}.length === 3"));
     browser.await_text("All 3 members have the same state.");
@@ -46,6 +78,8 @@ fn a_person_sees_a_minority_starve_and_all_become_equal() {
 
     browser.click(&button("Keep writing"));
     browser.await_true(&format!("{MEMBERS}.every((member) => ({COMMITTED})(member) > 8)"));
+    assert_sliding_boxes_cover_nothing(&browser);
+    resize(&browser, 1240, 820);
     browser.click(&button("Partition"));
     browser.await_true("document.querySelectorAll('.apart').length === 1");
     // The majority has a leader and keeps committing. The isolated member falls behind, and its writes stay pending.
@@ -77,6 +111,58 @@ fn a_person_sees_a_minority_starve_and_all_become_equal() {
     browser.open(&format!("http://{}/", up.endpoints[2]));
     browser.await_text("All 3 members have the same state.");
     assert_eq!(browser.run("return document.querySelectorAll('button').length"), json!(0));
+    assert_eq!(
+        browser.run("return document.querySelectorAll('.member').length"),
+        json!(0),
+        "logs are closed"
+    );
+    await_part(&browser, "name", "^Cluster [0-9a-f]{16}$");
+    await_part(&browser, "verdict", "^Healthy$");
+    await_part(&browser, "live", "3 of 3 live.*tolerates 1 failure");
+    await_part(&browser, "backups", "Not scheduled");
+    await_part(&browser, "certificates", "No TLS");
+}
+
+/// Waits until the text of the element with this id matches a regular expression.
+fn await_part(browser: &Browser, id: &str, pattern: &str) {
+    browser.await_true(&format!("document.getElementById('{id}').textContent.match(/{pattern}/)"));
+}
+
+/// Puts the page's clock ahead.
+fn skip_seconds(browser: &Browser, seconds: u32) {
+    browser.run(&format!("const now = Date.now; Date.now = () => now() + {seconds} * 1000"));
+}
+
+#[test]
+#[ignore = "slow"]
+fn the_page_leads_with_the_name_the_members_and_the_first_expiry() {
+    let Some(browser) = Browser::start() else { return };
+    let dkv = Dkv::new("page-overview");
+    dkv.succeed("cert --days 10 a=127.0.0.1");
+    let tls = "--peer-cert-file certs/a.crt --peer-key-file certs/a.key --peer-trusted-ca-file certs/ca.crt";
+    let flags =
+        format!("--initial-cluster a=https://127.0.0.1:{} {tls} --cluster-name '<i>shop eu'", free_port());
+    let member = dkv.serve("a", &flags, &[]);
+    browser.open(&format!("http://{}/", member.address));
+    await_part(&browser, "name", "^<i>shop eu$");
+    await_part(&browser, "uptime", r"\d s");
+    await_part(&browser, "certificates", "9 days left.*certificate of a");
+    await_part(&browser, "faults", "^a: the certificate in .*a.crt expires in 9 days$");
+    await_part(&browser, "verdict", "^Warning$");
+
+    // The open page follows the changes of the members. A learner does not count towards the quorum.
+    dkv.retry(&member, &format!("member add b https://127.0.0.1:{} --learner", free_port()));
+    await_part(&browser, "live", "1 of 2 live1 (dead|unreachable).*tolerates no failure");
+    await_part(&browser, "verdict", "^Degraded$");
+    dkv.retry(&member, "member remove 2");
+    await_part(&browser, "live", "1 of 1 live");
+
+    // A server that hangs does not close the stream.
+    member.signal("-STOP");
+    skip_seconds(&browser, 60);
+    await_part(&browser, "verdict", "^Disconnected$");
+    member.signal("-CONT");
+    await_part(&browser, "verdict", "^Warning$");
 }
 
 /// A JavaScript expression for a member's row in the usage table.
@@ -109,7 +195,7 @@ fn the_page_shows_sizes_earlier_requests_and_alarms_beside_long_names() {
     let names = ["a", "b", "<i>c"].map(|start| format!("{start:w<60}"));
     let cluster = initial_cluster(&names.each_ref().map(|name| (name.as_str(), free_port())));
     let flags = format!("{cluster} --quota-backend-bytes 65536");
-    let [a, _b, c] = names.each_ref().map(|name| dkv.serve(name, &flags, &[]));
+    let [a, b, c] = names.each_ref().map(|name| dkv.serve(name, &flags, &[]));
     let [name_a, name_b, name_c] = &names;
 
     dkv.retry(&a, "lease grant 3600");
@@ -134,19 +220,33 @@ fn the_page_shows_sizes_earlier_requests_and_alarms_beside_long_names() {
         await_cell(&browser, name, "th", concat!("dkv ", env!("CARGO_PKG_VERSION"), ", level"));
         await_cell(&browser, name, ".size", r"^68\.\d KiB of 64 KiB1 key68");
         await_cell(&browser, name, ".alarms", "^NOSPACE$");
-        await_cell(&browser, name, ".leases", "^1$");
+        await_cell(&browser, name, ".leases", "^1 lease$");
     }
-    await_cell(&browser, name_a, ".watchers", "^1$");
+    await_cell(&browser, name_a, ".watchers", "^1 watcher$");
     await_cell(&browser, name_a, ".requests p:last-child", r"^peak (0\.)?[1-9].*, [1-9]\d* failed$");
     await_cell(&browser, name_a, ".latency p:last-child", r"^worst p99 .\s[\d.]+\sm?s$");
     for bar in ["reads", "writes", "failed", "median", "p99"] {
         browser.await_true(&format!("{}?.querySelector('rect.{bar}')", row(name_a)));
     }
-    await_cell(&browser, name_b, ".watchers", "^0$");
+    await_cell(&browser, name_b, ".watchers", "^0 watchers$");
     await_cell(&browser, name_b, ".requests p:last-child", "^peak 0.s, 0 failed$");
 
+    await_cell(&browser, name_a, ".requests .times", r"^(\d\d:\d\d){5}$");
+    await_cell(&browser, name_a, ".requests .scale", r"^\d+.s\d+.s0$");
+    await_cell(&browser, name_a, ".latency .scale", r"^([\d.]+\sm?s){2}$");
+
+    browser.await_true(&format!("{}?.querySelector('rect.period')", row(name_c)));
     drop(c);
-    await_cell(&browser, name_c, ".alarms", "^unreachable$");
+    await_cell(&browser, name_c, "th", "deadlast seen at");
+    await_part(&browser, "live", "2 of 3 live1 dead: <i>c");
+    // After half the chart's time, the dead member's newest bar is in the middle.
+    skip_seconds(&browser, 150);
+    let newest = |name: &str| format!("{}?.querySelector('rect.period')?.x.baseVal.value", row(name));
+    browser.await_true(&format!("{} < 52 && {} > 90", newest(name_c), newest(name_a)));
+    await_cell(&browser, name_c, ".requests .figure", "^–$");
+    await_part(&browser, "verdict", "^Degraded$");
+    browser.click("//summary[.='Raft logs']");
+    browser.await_true(&format!("{MEMBERS}.length === 3"));
     await_cell(&browser, name_c, ".size", "of 64 KiB");
     for width in [360, 1000, 1240] {
         resize(&browser, width, 900);
@@ -156,7 +256,7 @@ fn the_page_shows_sizes_earlier_requests_and_alarms_beside_long_names() {
     // The check finds a name that is not wrapped.
     browser.run("document.querySelector('.member h2').style.overflowWrap = 'normal'");
     browser.await_true(&format!("{OVERLAPS}.length === 1"));
-    assert_eq!(browser.run("return document.querySelectorAll('h2 i, th i, li i').length"), json!(0));
+    assert_eq!(browser.run("return document.querySelectorAll('h2 i, th i, li i, dd i').length"), json!(0));
 
     // The last status of the stopped member stands in for one of release 0.1.1.
     browser.run(&format!(
@@ -167,6 +267,10 @@ fn the_page_shows_sizes_earlier_requests_and_alarms_beside_long_names() {
     ));
     await_cell(&browser, name_c, "th", "dkv 0.1.1 or older");
     await_cell(&browser, name_c, "td", "does not report");
+
+    drop(b);
+    await_part(&browser, "verdict", "^Unavailable$");
+    await_part(&browser, "live", "1 of 3 live.*needs 2 voters");
 }
 
 #[test]

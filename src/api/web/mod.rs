@@ -56,6 +56,7 @@ pub(crate) struct Web {
 
 impl Web {
     pub(crate) fn new(router: Arc<Router>, options: &Options) -> Web {
+        router.member.client.metrics().activity.recent.start(options.cluster_name.clone());
         page::sampler::start(&router);
         Web {
             router,

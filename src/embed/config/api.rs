@@ -8,12 +8,16 @@ use std::time::Duration;
 use clap::ArgAction::Set;
 use clap::builder::{BoolishValueParser, RangedU64ValueParser};
 
+use super::engine::size_in;
 use crate::api::{Jwt, Options, RequestLimits, Workers};
 use crate::kv::check::TXN_OPS_CEILING;
 use crate::node::durations::parse_duration;
 use crate::proto::EtcdVersion;
 
 const DEFAULT: RequestLimits = RequestLimits::DEFAULT;
+
+/// Every status carries the name. A Kubernetes namespace and a name fit together.
+const CLUSTER_NAME_CHARS_MAX: usize = 128;
 
 pub(crate) const KEEPALIVE_RANGE: RangeInclusive<Duration> =
     Duration::from_secs(1)..=Duration::from_secs(365 * 86_400);
@@ -23,8 +27,8 @@ pub(crate) struct ApiFlags {
     /// Number of threads that serve clients; at most 256 [default: one per core]
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..=i64::from(Workers::MAX)))]
     threads: Option<u16>,
-    /// Size of the largest request; at most 10485760
-    #[arg(long, value_name = "BYTES", default_value_t = DEFAULT.request_bytes, value_parser = up_to(RequestLimits::REQUEST_BYTES_CEILING))]
+    /// Size of the largest request; at most 10MiB
+    #[arg(long, value_name = "SIZE", default_value_t = DEFAULT.request_bytes, value_parser = size_in::<usize>(1..=RequestLimits::REQUEST_BYTES_CEILING as u64))]
     max_request_bytes: usize,
     /// Limit on the compares of a transaction, and on the operations of each branch; at most 16384
     #[arg(long, value_name = "COUNT", default_value_t = DEFAULT.txn_ops, value_parser = up_to(TXN_OPS_CEILING))]
@@ -56,6 +60,9 @@ pub(crate) struct ApiFlags {
     /// Version of etcd to report, for programs that insist on another one; the API stays the same
     #[arg(long, value_name = "VERSION", default_value_t)]
     etcd_version: EtcdVersion,
+    /// Name of the cluster on the status page; it has no other effect [default: the cluster's id]
+    #[arg(long, value_name = "NAME", value_parser = cluster_name)]
+    cluster_name: Option<String>,
 }
 
 /// `None` means simple tokens.
@@ -64,6 +71,13 @@ struct TokenKind(Option<Arc<Jwt>>);
 
 fn token_kind(text: &str) -> Result<TokenKind, String> {
     Jwt::parse(text).map(|jwt| TokenKind(jwt.map(Arc::new))).map_err(|error| error.to_string())
+}
+
+fn cluster_name(text: &str) -> Result<String, String> {
+    if text.chars().count() > CLUSTER_NAME_CHARS_MAX {
+        return Err(format!("expected at most {CLUSTER_NAME_CHARS_MAX} characters"));
+    }
+    Ok(text.trim().to_owned())
 }
 
 fn up_to(ceiling: usize) -> RangedU64ValueParser<usize> {
@@ -118,6 +132,7 @@ impl ApiFlags {
             jwt: self.auth_token.0,
             is_gateway_disabled: !self.enable_grpc_gateway,
             etcd_version: self.etcd_version,
+            cluster_name: self.cluster_name.filter(|name| !name.is_empty()),
             cors: self.cors,
             host_whitelist: self.host_whitelist,
             ..Options::default()

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use serde::Serialize;
 use serde_json::Value;
+use x509_parser::time::ASN1Time;
 
 use super::digest::{Digests, is_too_large_to_hash};
 use crate::auth::Summary;
@@ -16,6 +17,7 @@ use crate::node::quota::QuotaUsage;
 use crate::node::status::Follower;
 use crate::node::storage::engine::SharedEngine;
 use crate::proto::dkv::{BackupStatus, LinkStatus};
+use crate::tls::expiry::{self, Kind};
 
 /// The body of `/status`.
 #[derive(Serialize)]
@@ -55,8 +57,40 @@ struct MemberStatus {
     version: &'static str,
     usage: Option<Usage>,
     requests: Requests,
-    /// `None` without a target for backups. Releases up to 0.1.2 lack it.
+    /// `None` without a target for backups. Releases up to 0.1.2 lack this field and the following ones.
     backups: Option<BackupStatus>,
+    /// The value of `--cluster-name`.
+    cluster_name: Option<String>,
+    uptime_seconds: Option<u64>,
+    /// Empty without TLS.
+    certificates: Vec<Expiry>,
+}
+
+/// The earliest expiry in a TLS file.
+#[derive(Serialize)]
+struct Expiry {
+    file: String,
+    kind: &'static str,
+    /// Negative after the expiry. It is relative, because the member's clock decides and not the browser's.
+    expires_in_seconds: i64,
+}
+
+/// The name of a TLS file's kind in the status and in the metrics.
+pub(crate) fn kind_label(kind: Kind) -> &'static str {
+    match kind {
+        Kind::Certificate => "certificate",
+        Kind::Authority => "ca",
+        Kind::RevocationList => "crl",
+    }
+}
+
+fn expiries() -> Vec<Expiry> {
+    let now = ASN1Time::now().timestamp();
+    Vec::from_iter(expiry::earliest().into_iter().map(|((file, kind), end)| Expiry {
+        file: file.display().to_string(),
+        kind: kind_label(kind),
+        expires_in_seconds: end - now,
+    }))
 }
 
 #[derive(Serialize)]
@@ -67,6 +101,8 @@ struct ListedMember {
     liveness: String,
     region: Option<String>,
     spare: bool,
+    /// Releases up to 0.1.2 lack it.
+    votes: bool,
 }
 
 #[derive(Serialize)]
@@ -126,6 +162,7 @@ impl Reporter {
             region: self.client.region(member.id),
             liveness: liveness.get(&member.id).unwrap_or(&Liveness::Unknown).to_string(),
             spare: self.client.is_spare(member.id),
+            votes: !member.is_learner,
         });
         let recent = &self.client.metrics().activity.recent;
         let mut backups = self.client.metrics().backups.get().map(|health| health.status());
@@ -163,6 +200,9 @@ impl Reporter {
             version: env!("CARGO_PKG_VERSION"),
             usage: recent.usage(),
             requests: recent.requests(),
+            cluster_name: recent.cluster_name(),
+            uptime_seconds: recent.uptime().map(|uptime| uptime.as_secs()),
+            certificates: expiries(),
         };
         Some(serde_json::to_value(report).expect("a status is valid JSON"))
     }

@@ -105,7 +105,9 @@ stage.id = 'stage';
 stage.ariaLabel = 'Break the cluster';
 document.querySelector('main').before(stage);
 // The logs belong next to the buttons.
-document.getElementById('legend').after(document.getElementById('usage'));
+const logs = document.getElementById('logs');
+logs.open = true;
+document.querySelector('main').prepend(logs);
 tell('Each member is a real process. Start writing, then partition or kill members.');
 
 /** The member that was killed for good and the spare that should take its vote, until that has happened. */
@@ -175,6 +177,8 @@ function move(change) {
 }
 
 function draw() {
+  // A new member gets its row in the next frame.
+  if ([...members.values()].some(({ row }) => !row)) return;
   if (replacement) followReplacement();
   const isApart = ({ name }) => faults.apart.includes(name);
   if (!cut.isConnected || [...members.values()].some((member) => member.row.matches('.apart') !== isApart(member))) {

@@ -262,5 +262,5 @@ fn the_page_shows_a_failure_and_the_age_of_the_latest_backup() {
     node.dkv("auth enable");
     browser.await_text("backups are failing");
     fs::create_dir(scratch.join("<i>")).expect("the directory is writable");
-    browser.await_text("s old. Failed attempts:");
+    browser.await_true("document.getElementById('backups').textContent.match(/ s ago.*Failed attempts:/)");
 }

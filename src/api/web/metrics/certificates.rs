@@ -6,15 +6,12 @@ use prometheus_client::metrics::MetricType::Gauge;
 
 use super::Exporter;
 use super::links::encoded_label;
-use crate::tls::expiry::{self, Kind};
+use crate::node::monitor::report::kind_label;
+use crate::tls::expiry;
 
 pub(super) fn export(out: &mut Exporter<'_>) -> fmt::Result {
     let samples = expiry::earliest().into_iter().map(|((file, kind), seconds)| {
-        let kind = match kind {
-            Kind::Certificate => "certificate",
-            Kind::Authority => "ca",
-            Kind::RevocationList => "crl",
-        };
+        let kind = kind_label(kind);
         (vec![encoded_label("file", file.as_os_str().as_encoded_bytes()), ("kind", kind.to_owned())], seconds)
     });
     out.family(

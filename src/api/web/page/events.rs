@@ -6,7 +6,7 @@
 //! lacks the request.
 //!
 //! ```text
-//! event: members    data: ["n1", "n2", "n3"]                       once, at the start
+//! event: members    data: ["n1", "n2", "n3"]                       at the start, and when the members change
 //! event: member     data: {"name": "n1", "status": {…}}            the body of `/status`
 //! event: member     data: {"name": "n2", "fault": "…"}
 //! ```
@@ -34,6 +34,9 @@ use crate::api::web::response::{TEXT, text};
 /// Between two questions to a member.
 const PERIOD: Duration = Duration::from_millis(100);
 
+/// The time between two checks for added and removed members.
+const MEMBERS_PERIOD: Duration = Duration::from_secs(1);
+
 /// The pause after a request to the peer port, where each request needs a new connection.
 const PEER_PAUSE: Duration = Duration::from_millis(500);
 
@@ -56,10 +59,15 @@ impl Viewers {
     /// Tells one more how these members are, for as long as he listens.
     #[must_use]
     pub fn tell(&self, members: Vec<Place>) -> Response<Body> {
-        self.follow(members.into_iter().map(Contact::from).collect())
+        self.follow(members.into_iter().map(Contact::from).collect(), || None)
     }
 
-    pub(super) fn follow(&self, members: Vec<Contact>) -> Response<Body> {
+    /// Streams the status of `members`, and switches to each new list that `changed` returns.
+    pub(super) fn follow(
+        &self,
+        members: Vec<Contact>,
+        changed: impl FnMut() -> Option<Vec<Contact>> + Send + 'static,
+    ) -> Response<Body> {
         let Ok(seat) = Arc::clone(&self.0).try_acquire_owned() else {
             return text(
                 StatusCode::SERVICE_UNAVAILABLE,
@@ -68,9 +76,7 @@ impl Viewers {
             );
         };
         let (events, waiting) = mpsc::channel(WAITING_EVENTS_MAX);
-        let names: Vec<_> = members.iter().map(|member| member.place.name.as_str()).collect();
-        events.try_send(event("members", &names)).expect("it is the first");
-        let asking = members.into_iter().map(|member| follow(member, events.clone())).collect();
+        let asking = JoinSet::from_iter([follow_all(members, changed, events)]);
         file("text/event-stream", "").map(|_| Body::new(Events { waiting, _asking: asking, _seat: seat }))
     }
 }
@@ -113,6 +119,29 @@ enum MemberEvent<'a> {
         name: &'a str,
         fault: String,
     },
+}
+
+async fn follow_all(
+    mut members: Vec<Contact>,
+    mut changed: impl FnMut() -> Option<Vec<Contact>>,
+    events: mpsc::Sender<Bytes>,
+) {
+    loop {
+        let names: Vec<_> = members.iter().map(|member| member.place.name.clone()).collect();
+        if events.send(event("members", &names)).await.is_err() {
+            return;
+        }
+        let mut tasks: JoinSet<()> =
+            members.into_iter().map(|member| follow(member, events.clone())).collect();
+        members = loop {
+            sleep(MEMBERS_PERIOD).await;
+            if let Some(members) = changed() {
+                break members;
+            }
+        };
+        // No event of a removed member may follow the new list.
+        tasks.shutdown().await;
+    }
 }
 
 async fn follow(contact: Contact, events: mpsc::Sender<Bytes>) {

@@ -1,8 +1,10 @@
 // Adds the data groups of a sharded cluster to the status page. The rest of the page shows the meta group.
 
-import { element } from '/page.js';
+import { checks, failure, outage } from '/overview.js';
+import { element, find } from '/page.js';
 
 const PERIOD_MS = 1000;
+const TIMEOUT_MS = 30_000;
 
 const HEADINGS = ['group', 'slots', 'replicas', 'term', 'revision', 'keys', 'MiB', 'locks'];
 
@@ -12,9 +14,8 @@ const changes = element('p', 'changes');
 const table = element('table', '', element('thead', '', heading), rows);
 const section = element('section', '', element('h2', '', 'Data groups'), element('div', 'scroll', table), changes);
 section.id = 'groups';
-const logs = document.getElementById('logs');
-logs.textContent = 'Meta group';
-logs.before(section);
+find('logs').querySelector('summary').textContent = 'Raft logs of the meta group';
+find('usage').after(section);
 document.body.classList.add('sharded');
 
 /** The class and the remark of a replica. */
@@ -64,18 +65,31 @@ function describeMoves({ groups, moves }) {
   return `Moving slots ${slots} from group ${from} to group ${to}: ${step}.${queue}`;
 }
 
+/** One line for each kind of trouble, because a dead member affects many groups. */
+function problemsOf({ groups }) {
+  const describe = (make, text, some) => (some.length > 0 ? [make(`${text}: ${some.map(({ group }) => group).join(', ')}`)] : []);
+  const hasFault = ({ replicas }) => replicas.some((replica) => condition(replica)[0] === 'bad');
+  return [
+    ...describe(outage, 'data groups without a leader', groups.filter((group) => !leaderOf(group))),
+    ...describe(failure, 'data groups with a failed replica', groups.filter(hasFault)),
+  ];
+}
+
 let shown = '';
+let problems = [];
+checks.push(() => problems);
 
 async function poll() {
   try {
-    const response = await fetch('/shards');
+    const response = await fetch('/shards', { signal: AbortSignal.timeout(TIMEOUT_MS) });
     const text = await response.text();
     if (!response.ok) {
-      changes.textContent = text;
+      problems = [failure(`cannot list the data groups: ${text}`)];
     } else if (text !== shown) {
       const report = JSON.parse(text);
       rows.replaceChildren(...report.groups.map(row));
       changes.textContent = describeMoves(report);
+      problems = problemsOf(report);
     }
     shown = text;
   } catch {

@@ -1,9 +1,11 @@
-// Shows each member's version, alarms, size, requests, watchers and leases. All members' charts have the same scale.
+// The table of members: state, role, uptime, alarms, size and load. All members' charts have the same scales.
 
-import { element, listed, listeners, members } from '/page.js';
+import { WINDOW_MS, chart } from '/chart.js';
+import { bytes, clock, count, plural, rounded, span, tenths } from '/format.js';
+import { alarmsOf, current, element, fill, lag, leader, listed, listeners, roleOf, stateOf } from '/page.js';
 
-/** The width of a chart. */
-const WINDOW_MS = 300_000;
+/** The time axis advances as often as a member takes a sample. */
+const STEP_MS = 5000;
 
 /** The upper bounds of the first and the last bounded bucket of the latency histogram. */
 const FASTEST_US = 625;
@@ -11,51 +13,19 @@ const SLOWEST_US = 10_240_000;
 
 const body = document.querySelector('#usage tbody');
 
-const count = (number) => number.toLocaleString('en');
-const tenths = (number) => number.toLocaleString('en', { maximumFractionDigits: number < 100 ? 1 : 0 });
-const rounded = (number) => number.toLocaleString('en', number < 100 ? { maximumSignificantDigits: 3 } : { maximumFractionDigits: 0 });
+const duration = (us) => (us < 1e6 ? `${rounded(us / 1e3)}\u202fms` : `${rounded(us / 1e6)}\u202fs`);
+const latency = (us) => (us > SLOWEST_US ? `>\u202f${duration(SLOWEST_US)}` : `≤\u202f${duration(us)}`);
 
-function bytes(size) {
-  const power = Math.min(4, Math.floor(Math.log2(Math.max(1, size)) / 10));
-  return `${rounded(size / 1024 ** power)} ${['B', 'KiB', 'MiB', 'GiB', 'TiB'][power]}`;
-}
-
-function latency(us) {
-  if (us > SLOWEST_US) return `>\u202f${latency(SLOWEST_US).slice(2)}`;
-  return us < 1e6 ? `≤\u202f${rounded(us / 1e3)}\u202fms` : `≤\u202f${rounded(us / 1e6)}\u202fs`;
-}
-
-/** The periods within the window, newest first. `age` is the time from a period's end to the end of the newest one. */
-function periodsOf(requests) {
+/** The periods within the window, newest first. `age` is the time from a period's end to now. */
+function periodsOf(requests, silentMs) {
   const periods = [];
-  for (let at = (requests?.period_ms.length ?? 0) - 1, age = 0; at >= 0 && age < WINDOW_MS; at--) {
+  for (let at = (requests?.period_ms.length ?? 0) - 1, age = silentMs; at >= 0 && age < WINDOW_MS; at--) {
     const period = Object.fromEntries(Object.entries(requests).map(([field, column]) => [field, column[at]]));
     const rate = (calls) => calls * 1000 / period.period_ms;
     periods.push({ ...period, age, rate, total: rate(period.reads + period.writes + period.failed) });
     age += period.period_ms;
   }
   return periods;
-}
-
-function shape(tag, attributes, ...content) {
-  const made = document.createElementNS('http://www.w3.org/2000/svg', tag);
-  Object.entries(attributes).forEach(([name, value]) => made.setAttribute(name, value));
-  made.append(...content);
-  return made;
-}
-
-/** A bar chart. `layers` returns a period's classes with their heights from 0 to 1, the tallest first. */
-function chart(periods, layers, describe) {
-  const bars = periods.map((period) => {
-    const [x, width] = [(WINDOW_MS - period.age - period.period_ms) / 1000, period.period_ms / 1000];
-    const rectangles = [['period', 1], ...layers(period)].filter(([, height]) => height > 0).map(([name, height]) => {
-      // A few requests stay visible beside many.
-      const percent = Math.max(4, height * 100);
-      return shape('rect', { class: name, x, width, y: 100 - percent, height: percent });
-    });
-    return shape('g', {}, shape('title', {}, `${Math.round(period.age / 1000)} s ago: ${describe(period)}`), ...rectangles);
-  });
-  return shape('svg', { viewBox: `0 0 ${WINDOW_MS / 1000} 100`, preserveAspectRatio: 'none', 'aria-hidden': true }, ...bars);
 }
 
 const figure = (...content) => element('p', 'figure', ...content);
@@ -66,94 +36,116 @@ function sizeCell({ usage, engine }) {
   // Puts then wait for a compaction.
   const isFilledByHistory = engine === 'memory' && quota !== null && usage.size_bytes >= quota;
   const details = [
-    remark(`${count(usage.keys)} ${usage.keys === 1 ? 'key' : 'keys'}`),
+    remark(plural(usage.keys, 'key')),
     element('p', isFilledByHistory ? 'failed' : '', `${bytes(usage.size_bytes)} ${engine === 'memory' ? 'with history' : `on disk (${engine})`}`),
+    remark(element('span', 'watchers', plural(usage.watchers, 'watcher')), ', ', element('span', 'leases', plural(usage.leases, 'lease'))),
   ];
   if (quota === null) return [figure(`${bytes(used)}, no quota`), ...details];
   const bar = element('div', used >= quota ? 'full' : used >= quota * 0.9 ? 'high' : '');
   bar.style.width = `${Math.min(100, used / quota * 100)}%`;
-  return [figure(`${bytes(used)} of ${bytes(quota)}`), element('div', 'quota', bar), ...details];
+  return [figure(`${bytes(used)} `, element('small', '', `of ${bytes(quota)}`)), element('div', 'quota', bar), ...details];
 }
 
-function requestsCell(periods, top) {
+function requestsCell(series, top) {
+  const { periods, silentMs } = series;
+  const scale = [top, top / 2].map((rate) => (rate < 1000 ? `${rate}/s` : `${rate / 1000}k/s`));
   const layers = ({ reads, writes, failed, rate, total }) => [
     ['reads', reads && total / top],
     ['writes', writes && rate(writes + failed) / top],
     ['failed', rate(failed) / top],
   ];
   const describe = ({ reads, writes, failed, rate }) => `${tenths(rate(reads))} reads/s, ${tenths(rate(writes))} writes/s, ${count(failed)} failed`;
-  const peak = Math.max(...periods.map(({ total }) => total));
+  const peak = Math.max(0, ...periods.map(({ total }) => total));
   const failed = periods.reduce((sum, period) => sum + period.failed, 0);
   return [
-    figure(`${tenths(periods[0].total)}/s`),
-    chart(periods, layers, describe),
+    figure(periods.length > 0 && !silentMs ? `${tenths(periods[0].total)}/s` : '–'),
+    chart(series, [...scale, '0'], layers, describe),
     remark(`peak ${tenths(peak)}/s, `, element('span', failed > 0 ? 'failed' : '', `${count(failed)} failed`)),
   ];
 }
 
-function latencyCell(periods, top) {
+function latencyCell(series, slowest) {
+  const { periods, silentMs } = series;
   const bucket = (us) => (us ? Math.log2(us / FASTEST_US) + 1 : 0);
-  const layers = (period) => [['p99', bucket(period.p99_us) / bucket(top)], ['median', bucket(period.median_us) / bucket(top)]];
+  // An even number of buckets puts a bound on the middle line.
+  const top = 2 * Math.ceil(bucket(slowest) / 2);
+  const scale = [top, top / 2].map((number) => duration(FASTEST_US * 2 ** (number - 1)));
+  const layers = (period) => [['p99', bucket(period.p99_us) / top], ['median', bucket(period.median_us) / top]];
   const describe = (period) => (period.p99_us ? `p50 ${latency(period.median_us)}, p99 ${latency(period.p99_us)}` : 'no requests');
-  const worst = Math.max(...periods.map((period) => period.p99_us ?? 0));
-  const [{ median_us: median, p99_us: p99 }] = periods;
+  const worst = Math.max(0, ...periods.map((period) => period.p99_us ?? 0));
+  const { median_us: median, p99_us: p99 } = (!silentMs && periods[0]) || {};
   return [
     p99 ? figure(element('small', '', 'p50\u00a0'), latency(median), element('small', '', ' p99\u00a0'), latency(p99)) : figure('–'),
-    chart(periods, layers, describe),
+    chart(series, [...scale, ''], layers, describe),
     remark(worst ? `worst p99 ${latency(worst)}` : 'no requests'),
   ];
 }
 
-/** The sampled alarms, and those in the flags that every release reports at once. */
-function alarmsOf({ status, fault }) {
-  if (fault) return fault === 'is connecting' ? [] : ['unreachable'];
-  const flagged = [status.is_corrupt && 'CORRUPT', (status.is_store_full || !status.has_room) && 'NOSPACE'];
-  return [...new Set([...flagged.filter(Boolean), ...status.usage?.alarms ?? []])].sort();
+function heading(member) {
+  const { name, status, silentSince } = member;
+  const state = stateOf(member);
+  const badge = element('span', 'condition', state);
+  badge.dataset.tone = { alive: 'good', suspect: 'warn', connecting: '' }[state] ?? 'bad';
+  const lines = [remark(badge)];
+  if (status && silentSince) {
+    lines.push(remark(`last seen at ${clock(silentSince)}`));
+  } else if (status) {
+    lines[0].append(element('span', member === leader() ? 'leads' : '', roleOf(status)));
+    const uptime = Number.isFinite(status.uptime_seconds) && `up ${span(status.uptime_seconds)}`;
+    lines.push(remark([uptime, lag(member, leader())].filter(Boolean).join(', ')));
+  }
+  if (status) lines.push(remark(`dkv ${status.version ?? '0.1.1 or older'}${status.level ? `, level ${status.level}` : ''}`));
+  const region = listed(member)?.region;
+  if (region) lines.push(remark(`region ${region}`));
+  return [figure(name), ...lines, element('p', 'alarms', ...alarmsOf(member).map((alarm) => element('span', '', alarm)))];
 }
 
-function row({ name, fault, status, alarms, periods }, tops) {
-  const { version, level, usage } = status;
-  const release = version ? `dkv ${version}` : 'dkv 0.1.1 or older';
-  const about = status.id ? [release, level && `level ${level}`].filter(Boolean).join(', ') : '';
-  const badges = element('p', 'alarms', ...alarms.map((alarm) => element('span', '', alarm)));
-  const heading = Object.assign(element('th', '', figure(name), remark(about), badges), { scope: 'row' });
-  if (!usage) {
-    const reason = status.id && !version ? 'This release does not report its size and load.' : '';
-    return element('tr', '', heading, Object.assign(element('td', '', remark(reason)), { colSpan: 5 }));
+function row({ status, silentSince }, series, tops) {
+  const made = element('tr', silentSince ? 'stale' : '', Object.assign(element('th'), { scope: 'row' }));
+  if (status?.usage) {
+    made.append(
+      element('td', 'size', ...sizeCell(status)),
+      element('td', 'requests', ...requestsCell(series, tops.rate)),
+      element('td', 'latency', ...latencyCell(series, tops.latency)),
+    );
+  } else {
+    const reason = status && !status.version ? 'This release does not report its size and load.' : 'No figures since this page was opened.';
+    made.append(Object.assign(element('td', '', remark(reason)), { colSpan: 3 }));
   }
-  const waiting = () => [figure('–')];
-  return element(
-    'tr',
-    fault ? 'stale' : '',
-    heading,
-    element('td', 'size', ...sizeCell(status)),
-    element('td', 'requests', ...periods.length > 0 ? requestsCell(periods, tops.rate) : waiting()),
-    element('td', 'latency', ...periods.length > 0 ? latencyCell(periods, tops.latency) : waiting()),
-    element('td', 'watchers', figure(count(usage.watchers))),
-    element('td', 'leases', figure(count(usage.leases))),
-  );
+  return made;
+}
+
+/** The next round number whose half is round too. */
+function roundUp(number) {
+  const power = 10 ** Math.floor(Math.log10(number));
+  return power * [1, 2, 4, 6, 8, 10].find((factor) => factor * power >= number);
+}
+
+function drawRows(all, now) {
+  const series = all.map(({ status, silentSince }) => {
+    // The samples of a silent member move into the past.
+    const silentMs = silentSince ? Math.max(1, now - silentSince) : 0;
+    return { now, silentMs, periods: periodsOf(status?.requests, silentMs) };
+  });
+  const periods = series.flatMap((one) => one.periods);
+  // The lower limits keep an idle cluster's bars low.
+  const tops = {
+    rate: roundUp(Math.max(10, ...periods.map(({ total }) => total))),
+    latency: Math.max(40_000, ...periods.map((period) => period.p99_us ?? 0)),
+  };
+  body.replaceChildren(...all.map((member, at) => row(member, series[at], tops)));
 }
 
 let shown = '';
 
 function draw() {
-  const all = [...members.values()].filter((member) => listed(member) !== null).map((member) => {
-    const { id, version, engine, level, usage, requests } = member.status ?? {};
-    const status = { id, version, engine, level, usage, requests };
-    return { name: member.name, fault: Boolean(member.fault), alarms: alarmsOf(member), status };
-  });
-  // The logs change many times between two samples.
-  const state = JSON.stringify(all);
-  if (state === shown) return;
+  const all = current();
+  const now = Math.floor(Date.now() / STEP_MS) * STEP_MS;
+  // A status changes many times between two samples.
+  const state = JSON.stringify([now, all.map(({ name, status, silentSince }) => [name, silentSince, status?.usage, status?.requests])]);
+  if (state !== shown) drawRows(all, now);
   shown = state;
-  all.forEach((member) => { member.periods = periodsOf(member.status.requests); });
-  const periods = all.flatMap((member) => member.periods);
-  // The lower limits keep an idle cluster's bars low.
-  const tops = {
-    rate: Math.max(10, ...periods.map(({ total }) => total)),
-    latency: Math.max(40_000, ...periods.map((period) => period.p99_us ?? 0)),
-  };
-  body.replaceChildren(...all.map((member) => row(member, tops)));
+  all.forEach((member, at) => fill(body.rows[at].cells[0], heading(member)));
 }
 
 listeners.push(draw);

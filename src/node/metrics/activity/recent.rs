@@ -1,9 +1,10 @@
-//! What the status page shows of a member: its latest usage, and its requests of the last minutes.
+//! What the status page shows of a member: its uptime, its latest usage, and its requests of the last minutes.
 //!
-//! The API samples both. They are kept here, because the peer port reports them too.
+//! The API supplies them. They are kept here, because the peer port reports them too.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard};
+use std::time::{Duration, Instant};
 
 use serde::Serialize;
 
@@ -51,6 +52,8 @@ pub(crate) struct Requests {
 
 #[derive(Debug, Default)]
 struct Samples {
+    started: Option<Instant>,
+    cluster_name: Option<String>,
     usage: Option<Usage>,
     periods: VecDeque<Period>,
 }
@@ -62,6 +65,22 @@ pub(crate) struct Recent(Mutex<Samples>);
 impl Recent {
     fn samples(&self) -> MutexGuard<'_, Samples> {
         self.0.lock().expect("the lock is not poisoned")
+    }
+
+    /// Records that the member's API starts now.
+    pub(crate) fn start(&self, cluster_name: Option<String>) {
+        let mut samples = self.samples();
+        samples.started = Some(Instant::now());
+        samples.cluster_name = cluster_name;
+    }
+
+    /// The time since the API started, or `None` before that.
+    pub(crate) fn uptime(&self) -> Option<Duration> {
+        self.samples().started.map(|started| started.elapsed())
+    }
+
+    pub(crate) fn cluster_name(&self) -> Option<String> {
+        self.samples().cluster_name.clone()
     }
 
     pub(crate) fn set_usage(&self, usage: Usage) {
