@@ -6,7 +6,7 @@ use prost::Message;
 use tokio::time::timeout;
 use tonic::{Code, Request, Status};
 
-use crate::client::{ClientError, Endpoints, Reachable, TIMEOUT, Unreachable, call_streaming};
+use crate::client::{ClientError, Endpoints, Reachable, Unreachable, call_streaming, request_timeout};
 use crate::node::breakdown::{DEPTH_MAX, PREFIX_BYTES_MAX};
 use crate::proto::dkv::Grouping;
 
@@ -63,7 +63,8 @@ where
         ))),
         _ => members.failed(status),
     };
-    let opened = timeout(TIMEOUT, call_streaming::<I, O>(connection, method, Request::new(request))).await;
+    let opened =
+        timeout(request_timeout(), call_streaming::<I, O>(connection, method, Request::new(request))).await;
     let mut messages = opened.map_err(silent)?.map_err(failed)?;
     loop {
         let message =

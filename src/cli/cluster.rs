@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::warn;
+use super::{member_table, warn};
 use crate::client::{ClientError, Endpoints, submit};
 use crate::proto::{Member, MemberListRequest, MemberListResponse, StatusRequest, StatusResponse, method};
 
@@ -21,12 +21,39 @@ pub(super) struct Reached {
 /// The id of a cluster, and that of one of its members.
 type Ids = (u64, u64);
 
-/// The members in the order of their ids. A given endpoint takes precedence over the address that its member advertises,
-/// which may be unreachable from here. A member without an address of its own is named in a warning.
+/// An endpoint or a member that a command reports on.
+pub(super) struct Target {
+    /// Unknown for an endpoint that the user gave.
+    pub(super) member: Option<Member>,
+    /// Empty if the member has announced none.
+    pub(super) address: String,
+    /// Why the member cannot be asked.
+    pub(super) obstacle: Option<String>,
+}
+
+pub(super) async fn list(given: &Endpoints, linearizable: bool) -> Result<MemberListResponse, ClientError> {
+    submit(given, method::cluster::MEMBER_LIST, MemberListRequest { linearizable }).await
+}
+
+/// The members that have an address of their own. Each other one is named in a warning.
 pub(super) async fn members(given: &Endpoints) -> Result<Vec<Reached>, ClientError> {
-    let request = MemberListRequest { linearizable: false };
-    let MemberListResponse { header, mut members } =
-        submit(given, method::cluster::MEMBER_LIST, request).await?;
+    let reach = |Target { member, address, obstacle }| {
+        let member = member?;
+        let Some(reason) = obstacle else { return Some(Reached { name: member.name, address }) };
+        warn(&format_args!("member {} is left out, because {reason}", member_table::name(&member)));
+        None
+    };
+    Ok(targets(given, true).await?.into_iter().filter_map(reach).collect())
+}
+
+/// The given endpoints, or all members in the order of their ids. A given endpoint takes precedence over the address
+/// that its member advertises, which may be unreachable from here.
+pub(super) async fn targets(given: &Endpoints, asks_all: bool) -> Result<Vec<Target>, ClientError> {
+    if !asks_all {
+        let addresses = given.endpoints.iter().cloned();
+        return Ok(addresses.map(|address| Target { member: None, address, obstacle: None }).collect());
+    }
+    let MemberListResponse { header, mut members } = list(given, false).await?;
     let cluster = header.unwrap_or_default().cluster_id;
     members.sort_by_key(|member| member.id);
 
@@ -40,18 +67,20 @@ pub(super) async fn members(given: &Endpoints) -> Result<Vec<Reached>, ClientErr
     // Another cluster may have taken over the address of a member that is down.
     let is_foreign =
         |address: &String| at_advertised.iter().any(|((found, _), at)| at == address && *found != cluster);
-    let reach = |member: &Member| {
-        let reason = match given_address(member).or(advertised(member)) {
-            None => "it has not announced a client URL yet".to_owned(),
-            Some(address) if is_foreign(address) => {
-                format!("a member of another cluster answers at {address}")
+    let locate = |member: &Member| {
+        let address = given_address(member).or(advertised(member));
+        let obstacle = match address {
+            None => Some(format!(
+                "it has not joined from {} yet: start it, or read its log",
+                member.peer_urls.join(",")
+            )),
+            Some(address) => {
+                is_foreign(address).then(|| format!("a member of another cluster answers at {address}"))
             }
-            Some(address) => return Some(Reached { name: member.name.clone(), address: address.clone() }),
         };
-        warn(&format_args!("member {:x} is left out, because {reason}", member.id));
-        None
+        Target { member: Some(member.clone()), address: address.cloned().unwrap_or_default(), obstacle }
     };
-    Ok(members.iter().filter_map(reach).collect())
+    Ok(members.iter().map(locate).collect())
 }
 
 fn advertised(member: &Member) -> Option<&String> {

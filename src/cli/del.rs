@@ -1,12 +1,20 @@
-//! `dkv del`: deletes a key, or all keys with a prefix.
+//! `dkv del`: deletes a key, or a range of keys.
 
 use std::process::ExitCode;
 
 use serde::Serialize;
 
-use super::request::{Keys, revision, run};
+use super::request::{KeyRange, RequestOptions, revision, run};
 use crate::client::{ClientError, submit};
 use crate::proto::{DeleteRangeRequest, DeleteRangeResponse, method};
+
+#[derive(clap::Args, Debug)]
+pub(super) struct Del {
+    #[command(flatten)]
+    keys: KeyRange,
+    #[command(flatten)]
+    options: RequestOptions,
+}
 
 #[derive(Serialize)]
 struct DeleteJson {
@@ -14,9 +22,9 @@ struct DeleteJson {
     revision: Option<i64>,
 }
 
-pub(super) fn del(arguments: &Keys) -> ExitCode {
+pub(super) fn del(arguments: &Del) -> ExitCode {
     run(async {
-        let (key, range_end) = arguments.range();
+        let (key, range_end) = arguments.keys.range();
         let request = DeleteRangeRequest { key, range_end, prev_kv: false };
         let removed: DeleteRangeResponse =
             submit(&arguments.options.endpoints, method::kv::DELETE_RANGE, request).await?;

@@ -4,27 +4,31 @@ use std::fmt::Write as _;
 use std::process::ExitCode;
 
 use super::{FAILED, USAGE, fail, print};
-use crate::client::{ClientTls, Login};
+use crate::client::Endpoints;
 use crate::tools::doctor::{Diagnosis, Finding, examine};
 use crate::tools::{escape, json};
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Arguments {
     /// Data directories (of a member or of `dkv up`), PEM certificates or client addresses; one address is
-    /// enough to find the whole cluster
-    #[arg(value_name = "DIRECTORY|CERTIFICATE|ADDRESS,…", required = true, value_delimiter = ',')]
+    /// enough to find the whole cluster [default: the endpoints]
+    #[arg(
+        value_name = "DIRECTORY|CERTIFICATE|ADDRESS,…",
+        conflicts_with = "endpoints",
+        value_delimiter = ','
+    )]
     targets: Vec<String>,
     #[command(flatten)]
-    credentials: ClientTls,
-    #[command(flatten)]
-    login: Login,
+    cluster: Endpoints,
     /// Print JSON
     #[arg(long)]
     json: bool,
 }
 
 pub(super) fn run(arguments: &Arguments) -> ExitCode {
-    let diagnosis = match examine(&arguments.targets, &arguments.credentials, &arguments.login) {
+    let Endpoints { endpoints, credentials, login } = &arguments.cluster;
+    let targets = if arguments.targets.is_empty() { endpoints } else { &arguments.targets };
+    let diagnosis = match examine(targets, credentials, login) {
         Ok(diagnosis) => diagnosis,
         Err(error) => return fail(USAGE, &error),
     };

@@ -7,7 +7,7 @@ use tonic::Code;
 
 use super::request::{RequestOptions, run};
 use super::warn;
-use crate::client::{ClientError, Endpoints, Reachable, call, submit};
+use crate::client::{ClientError, Endpoints, Reachable, call, command_timeout, submit};
 use crate::proto::dkv::{
     ForgetRequest, GeoChangeResponse, GeoStatus, GeoStatusRequest, LinkRequest, LinkStatus, UnlinkRequest,
 };
@@ -111,9 +111,9 @@ async fn change<I: Message + Clone + 'static>(
     Ok(options.output(&response, format!("{done} {}\n", response.prefixes.join(" ").escape_debug())))
 }
 
-/// Asks for the status. A hash reads every key, so it has no timeout.
+/// Asks for the status. A hash reads every key, so it has no timeout by default.
 pub(super) async fn fetch(members: &Endpoints, hash: bool) -> Result<GeoStatus, ClientError> {
-    if !hash {
+    if !hash || command_timeout().is_some() {
         return submit(members, method::geo::STATUS, GeoStatusRequest { hash }).await;
     }
     let (_, channel) = Reachable::of(members).next().await?;

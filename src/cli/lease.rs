@@ -4,19 +4,15 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use serde::Serialize;
-use tokio::time::{Instant, sleep_until, timeout};
 
+use super::renewal::Renewals;
 use super::request::{HexLease, RequestOptions, TextOrBytes, block_on, key_line, revision, run};
-use super::{FAILED, fail, print, warn};
-use crate::client::{ClientError, Endpoints, Failover, TIMEOUT, call, requiring_leader, submit};
+use super::{FAILED, fail, print};
+use crate::client::{ClientError, Failover, submit};
 use crate::proto::{
-    LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
-    LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseTimeToLiveRequest,
-    LeaseTimeToLiveResponse, method,
+    LeaseGrantRequest, LeaseGrantResponse, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse,
+    LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, method,
 };
-
-/// A lease is renewed this often per time to live, so that it survives a renewal that fails.
-const RENEWALS_PER_TTL: u32 = 3;
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Arguments {
@@ -141,48 +137,17 @@ async fn list(options: &RequestOptions) -> Output {
 
 /// Renews a lease at any member. Fails once the lease may have expired.
 async fn keep_alive(&One { id, ref options }: &One, once: bool) -> ExitCode {
-    let mut failover = Failover::new(&options.endpoints);
-    // The time for one attempt, and the time until which the lease certainly lives.
-    let mut limit = TIMEOUT;
-    let mut lives_until = None::<Instant>;
+    let members = &options.endpoints;
+    let mut renewals = Renewals::new(Failover::new(members), members, id, Duration::ZERO);
     loop {
-        let sent = Instant::now();
-        let left = lives_until.map_or(limit, |end| end.saturating_duration_since(sent));
-        if left.is_zero() {
-            return fail(FAILED, &format_args!("lease {id} may have expired: no member renewed it in time"));
-        }
-        let renewed = timeout(limit.min(left), renew(&options.endpoints, &mut failover, id)).await;
-        match renewed.unwrap_or_else(|_| Err(failover.timed_out())) {
-            Ok(..=0) => return fail(FAILED, &format_args!("lease {id} has expired or was revoked")),
-            Ok(ttl) => {
-                failover.succeeded();
-                let printed =
-                    print(&options.output(&TtlJson { id, ttl }, format!("lease {id} renewed for {ttl} s\n")));
-                if once || printed.is_err() {
-                    return printed.err().unwrap_or(ExitCode::SUCCESS);
-                }
-                // Renewing early does no harm, and this keeps the sums in range.
-                let ttl = Duration::from_secs(u32::try_from(ttl).unwrap_or(u32::MAX).into());
-                limit = TIMEOUT.min(ttl / RENEWALS_PER_TTL);
-                lives_until = Some(sent + ttl);
-                sleep_until(sent + ttl / RENEWALS_PER_TTL).await;
-            }
-            Err(error) => match failover.recover(error).await {
-                Ok(None) => {}
-                Ok(Some(error)) => warn(&format_args!("{error}; reconnecting")),
-                Err(error) => return fail(FAILED, &error),
-            },
+        let ttl = match renewals.next().await {
+            Ok(ttl) => ttl,
+            Err(error) => return fail(FAILED, &error),
+        };
+        let printed =
+            print(&options.output(&TtlJson { id, ttl }, format!("lease {id} renewed for {ttl} s\n")));
+        if once || printed.is_err() {
+            return printed.err().unwrap_or(ExitCode::SUCCESS);
         }
     }
-}
-
-/// Renews a lease once, on a stream of one request. Returns its time to live.
-async fn renew(members: &Endpoints, failover: &mut Failover<'_>, id: HexLease) -> Result<i64, ClientError> {
-    let request = requiring_leader(LeaseKeepAliveRequest { id: id.0 });
-    let response = call::<LeaseKeepAliveRequest, LeaseKeepAliveResponse>(
-        failover.channel().await?,
-        method::lease::LEASE_KEEP_ALIVE,
-        request,
-    );
-    Ok(response.await.map_err(|status| members.failed(status))?.ttl)
 }

@@ -4,11 +4,11 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use serde::Serialize;
-use tokio::time::{Instant, interval_at};
+use tokio::time::{Instant, interval_at, sleep};
 
 use super::request::{RequestOptions, block_on, run};
 use super::{FAILED, cluster, fail, print, warn};
-use crate::client::{ClientError, Endpoints, Reachable, call, submit};
+use crate::client::{ClientError, Endpoints, Reachable, call, command_timeout, submit};
 use crate::proto::{
     AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, DefragmentResponse,
     method,
@@ -75,7 +75,7 @@ pub(super) fn alarm(Alarm { command }: &Alarm) -> ExitCode {
     }
 }
 
-async fn list(members: &Endpoints) -> Result<Vec<AlarmMember>, ClientError> {
+pub(super) async fn list(members: &Endpoints) -> Result<Vec<AlarmMember>, ClientError> {
     let response: AlarmResponse =
         submit(members, method::maintenance::ALARM, AlarmRequest::default()).await?;
     Ok(response.alarms)
@@ -96,17 +96,20 @@ async fn disarm(options: &RequestOptions) -> Result<Vec<u8>, DisarmError> {
     }
 }
 
-fn render(alarms: &[AlarmMember], options: &RequestOptions) -> Vec<u8> {
-    let name = |alarm| match AlarmType::try_from(alarm) {
+pub(super) fn alarm_name(alarm: i32) -> &'static str {
+    match AlarmType::try_from(alarm) {
         Ok(AlarmType::Nospace) => "NOSPACE",
         Ok(AlarmType::Corrupt) => "CORRUPT",
         _ => "UNKNOWN",
-    };
-    let alarms = Vec::from_iter(
-        alarms
-            .iter()
-            .map(|found| AlarmJson { member: format!("{:x}", found.member_id), alarm: name(found.alarm) }),
-    );
+    }
+}
+
+fn render(alarms: &[AlarmMember], options: &RequestOptions) -> Vec<u8> {
+    let alarms =
+        Vec::from_iter(alarms.iter().map(|found| AlarmJson {
+            member: format!("{:x}", found.member_id),
+            alarm: alarm_name(found.alarm),
+        }));
     let lines = Vec::from_iter(alarms.iter().map(|it| format!("member {}: {}\n", it.member, it.alarm)));
     options.output(&AlarmsJson { alarms }, lines.concat())
 }
@@ -138,7 +141,7 @@ pub(super) fn defrag(Defrag { cluster, options }: &Defrag) -> ExitCode {
     })
 }
 
-/// The call has no time limit, because it may write the whole store.
+/// The call has no time limit by default, because it may write the whole store.
 async fn defragment(member: &Endpoints) -> Result<(), ClientError> {
     let (address, connection) = Reachable::of(member).next().await?;
     let wait = async {
@@ -152,6 +155,9 @@ async fn defragment(member: &Endpoints) -> Result<(), ClientError> {
     tokio::select! {
         answer = call::<_, DefragmentResponse>(connection, method::maintenance::DEFRAGMENT, DefragmentRequest {}) => {
             answer.map(drop).map_err(|status| member.failed(status))
+        }
+        () = sleep(command_timeout().unwrap_or(Duration::MAX)) => {
+            Err(ClientError::OutcomeUnknown { address: address.clone() })
         }
         never = wait => never,
     }

@@ -7,15 +7,17 @@ mod accounts;
 mod bench;
 mod breakdown;
 mod cert;
-mod client_variables;
 mod cluster;
 mod compact;
 mod completions;
 mod config;
+mod connection;
+mod context;
 mod del;
 mod demo;
 mod doctor;
 mod du;
+mod endpoint;
 mod entries;
 mod geo;
 mod get;
@@ -24,13 +26,17 @@ mod history;
 mod import;
 mod lease;
 mod limits;
+mod lock;
 mod log;
 mod ls;
 mod maintenance;
 mod member;
+mod member_table;
 mod preview;
+mod prompt;
 mod put;
 mod recover;
+mod renewal;
 mod replay;
 mod request;
 mod revision_bump;
@@ -46,6 +52,7 @@ mod snapshot_file;
 mod status;
 mod table;
 mod takeover;
+mod text_file;
 mod top;
 mod torture;
 mod txn;
@@ -69,7 +76,7 @@ use crate::tools::escape;
 
 /// A replicated key-value store whose consensus code is model-checked as it ships.
 #[derive(Parser, Debug)]
-#[command(name = "dkv", version, about)]
+#[command(name = "dkv", version, about, mut_subcommands = connection::add_flags)]
 struct Arguments {
     #[command(subcommand)]
     command: Command,
@@ -109,8 +116,8 @@ enum Command {
     Put(put::Put),
     /// Print a key and its value, or a range of keys
     Get(get::Get),
-    /// Delete a key, or all keys with a prefix
-    Del(request::Keys),
+    /// Delete a key, or a range of keys
+    Del(del::Del),
     /// Run an atomic if/then/else transaction
     #[command(after_help = include_str!("help/txn.md"))]
     Txn(txn::Arguments),
@@ -128,10 +135,18 @@ enum Command {
     /// Grant, renew, inspect or revoke leases, which delete their keys when they expire
     #[command(after_long_help = include_str!("help/lease.md"))]
     Lease(lease::Arguments),
+    /// Hold a lock, or run a command under it
+    #[command(after_long_help = include_str!("help/lock.md"))]
+    Lock(lock::Arguments),
     /// Discard the history before a revision
     Compact(compact::Compact),
     /// Print each endpoint's leader, term, applied index and revision
     Status(status::Arguments),
+    /// Check the health or print the status of each endpoint
+    Endpoint(endpoint::Arguments),
+    /// Save the connection settings of clusters under names, and switch between them
+    #[command(after_long_help = include_str!("help/context.md"))]
+    Context(context::Arguments),
     /// Show the busiest clients and prefixes
     #[command(after_long_help = include_str!("help/top.md"))]
     Top(top::Top),
@@ -183,6 +198,8 @@ enum Command {
     Workload(workload::Arguments),
     /// Print a completion script for a shell
     Completions(completions::Arguments),
+    /// Print the version of this program
+    Version,
 }
 
 /// Runs the command that the process was started with. Under the name `etcd`, that is `dkv serve`. Under the name
@@ -194,7 +211,7 @@ pub fn run() -> ExitCode {
         [program, flags @ ..] if Path::new(program).ends_with("etcd") => run_server(Program::Etcd, flags),
         [program, flags @ ..] if Path::new(program).ends_with("etcdutl") => snapshot::run_etcdutl(flags),
         [_, command, flags @ ..] if command == "serve" => run_server(Program::Dkv, flags),
-        _ => run_command(client_variables::parse::<Arguments>(&help::command(), line).command),
+        _ => run_command(connection::parse::<Arguments>(&help::command(), line).command),
     }
 }
 
@@ -249,6 +266,10 @@ fn run_command(command: Command) -> ExitCode {
         Command::Lease(arguments) => lease::lease(&arguments),
         Command::Compact(arguments) => compact::compact(&arguments),
         Command::Status(arguments) => status::status(&arguments),
+        Command::Endpoint(arguments) => endpoint::endpoint(&arguments),
+        Command::Context(arguments) => context::run(arguments),
+        Command::Lock(arguments) => lock::lock(&arguments),
+        Command::Version => print(&help::command().render_version()).err().unwrap_or(ExitCode::SUCCESS),
         Command::Top(arguments) => top::top(&arguments),
         Command::Du(arguments) => du::du(&arguments),
         Command::Alarm(arguments) => maintenance::alarm(&arguments),

@@ -2,26 +2,26 @@
 //!
 //! In a sharded cluster these describe the meta group, and the data groups follow.
 
-use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 use serde::Serialize;
 use tokio::task::JoinError;
 use tonic::Code;
 
+use super::cluster::{self, Target};
+use super::member_table::{self, Column, Row};
 use super::request::{RequestOptions, leader_id, run};
-use super::table::{size, table};
-use super::{FAILED, cluster, geo, warn};
+use super::table::size;
+use super::{FAILED, geo, warn};
 use crate::client::{ClientError, Endpoints, submit};
 use crate::proto::dkv::{BackupStatus, ClusterReport, GeoStatus, LinkStatus, Problems, ReplicaState};
-use crate::proto::{ResponseHeader, StatusRequest, StatusResponse, method};
+use crate::proto::{Member, StatusRequest, StatusResponse, method};
 use crate::tools::backups::BackupReport;
-use crate::tools::escape;
 use crate::tools::shards::list;
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Arguments {
-    /// Ask all members, not only the endpoints, and add their names, roles, sizes and problems, and the backups
+    /// Ask all members, not only the endpoints, and add their sizes and problems, and the backups
     #[arg(long)]
     cluster: bool,
     #[command(flatten)]
@@ -68,24 +68,38 @@ enum StatusJson<'a> {
         endpoint: &'a str,
         #[serde(skip_serializing_if = "Option::is_none")]
         name: Option<&'a String>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        member: Option<String>,
         error: String,
     },
 }
 
-/// An endpoint, and its status or the reason why it gave none.
-type Answer<'a> = (&'a String, Result<StatusResponse, ClientError>);
+/// All that one endpoint reports.
+struct Answer {
+    address: String,
+    /// Who is there, if that is known.
+    member: Option<Member>,
+    /// The status, or why there is none.
+    status: Result<StatusResponse, String>,
+    leader_name: Option<String>,
+    geo: Option<GeoStatus>,
+    /// What dkv reports beyond etcd's status.
+    details: Option<Problems>,
+}
 
-/// The links to other clusters, by the endpoint that reported them.
-type Linked<'a> = BTreeMap<&'a String, GeoStatus>;
-
-/// What each endpoint reports beyond etcd's status.
-type Details<'a> = BTreeMap<&'a String, Problems>;
+impl Answer {
+    /// A learner that was added and has not started yet is no fault of the cluster.
+    fn is_failure(&self) -> bool {
+        let is_awaited =
+            self.address.is_empty() && self.member.as_ref().is_some_and(|member| member.is_learner);
+        self.status.is_err() && !is_awaited
+    }
+}
 
 /// How far back the history goes and, for a whole cluster, how its backups are doing.
-fn recovery_lines(answers: &[Answer<'_>], details: &Details<'_>, is_whole_cluster: bool) -> String {
+fn recovery_lines(answers: &[Answer], is_whole_cluster: bool) -> String {
     let members =
-        answers.iter().filter_map(|(address, answer)| Some((answer.as_ref().ok()?, details.get(address)?)));
-    let members = Vec::from_iter(members);
+        Vec::from_iter(answers.iter().filter_map(|it| it.status.as_ref().ok().zip(it.details.as_ref())));
     // A member that lags may not have applied the latest compaction.
     let oldest = members.iter().filter_map(|(_, problems)| problems.oldest_revision).max();
     let mut lines = String::from_iter(oldest.map(|oldest| format!("History: back to revision {oldest}.\n")));
@@ -102,8 +116,8 @@ fn replicas_of(report: &ClusterReport, member: u64) -> Vec<&ReplicaState> {
 }
 
 /// One table for each cluster, from a member that has reached its leader if there is one.
-fn link_tables(linked: &Linked<'_>) -> String {
-    let mut answers = Vec::from_iter(linked);
+fn link_tables(answers: &[Answer]) -> String {
+    let mut answers = Vec::from_iter(answers.iter().filter_map(|it| Some((&it.address, it.geo.as_ref()?))));
     answers.sort_by_key(|(_, geo)| (&geo.id, geo.links.iter().any(|link| link.state == "unknown")));
     answers.dedup_by_key(|(_, geo)| &geo.id);
     answers
@@ -117,88 +131,53 @@ fn quota(status: &StatusResponse) -> Option<i64> {
     Some(status.db_size_quota).filter(|bytes| (1..i64::MAX).contains(bytes))
 }
 
-/// The table of `--cluster`.
-fn member_table(names: &[String], answers: &[Answer<'_>]) -> String {
-    let rows = names.iter().zip(answers).map(|(name, (address, answer))| {
-        let mut cells: [String; 11] = std::array::from_fn(|_| "-".to_owned());
-        cells[0].clone_from(name);
-        cells[1].clone_from(address);
-        let status = match answer {
-            Ok(status) => status,
-            Err(error) => {
-                cells[10] = error.to_string();
-                return cells;
-            }
-        };
-        let header = status.header.clone().unwrap_or_default();
-        let bytes = |count: i64| size(count.unsigned_abs());
-        let role = match (status.leader == header.member_id, status.is_learner) {
-            (true, _) => "leader",
-            (_, true) => "learner",
-            _ => "follower",
-        };
-        cells[2..].clone_from_slice(&[
-            format!("{:x}", header.member_id),
-            role.to_owned(),
-            status.raft_term.to_string(),
-            status.raft_applied_index.to_string(),
-            header.revision.to_string(),
-            bytes(status.db_size),
-            bytes(status.db_size_in_use),
-            quota(status).map_or("-".to_owned(), bytes),
-            Vec::from_iter(status.errors.iter().map(|it| it.rsplit(" alarm:").next().unwrap_or(it)))
-                .join("; "),
-        ]);
-        cells
+/// A member's row. Single endpoints may be of several clusters, so each names its cluster and its leader.
+fn row(answer: &Answer, all: &[Answer], is_whole_cluster: bool) -> Row {
+    let leader = answer.status.as_ref().map_or(0, |status| status.leader);
+    let mut row = answer.member.as_ref().map_or_else(Row::new, |member| {
+        // The others know whether a silent member is a spare.
+        let state =
+            [answer].into_iter().chain(all).find_map(|it| it.details.as_ref()?.members.get(&member.id));
+        member_table::row(member, leader, state)
     });
-    let header = [
-        "name", "endpoint", "member", "role", "term", "applied", "revision", "size", "in use", "quota",
-        "problems",
-    ];
-    table(header, rows)
-}
-
-/// The table without `--cluster`.
-fn endpoint_table(answers: &[Answer<'_>]) -> String {
-    // An id that came from etcd has up to 16 digits.
-    let statuses = answers.iter().filter_map(|(_, answer)| answer.as_ref().ok());
-    let mut ids = statuses
-        .flat_map(|status| status.header.iter().map(|header| header.member_id).chain([status.leader]));
-    let width = if ids.any(|id| id > u64::from(u32::MAX)) { 16 } else { 8 };
-    let mut lines = format!(
-        "endpoint               {:<width$} {:<width$} term   applied  revision cluster\n",
-        "member", "leader"
-    );
-    for (address, answer) in answers {
-        let cells = match answer {
-            Ok(status) => {
-                let StatusResponse { leader, raft_term: term, raft_applied_index: applied, .. } = *status;
-                let ResponseHeader { member_id, cluster_id, revision, .. } =
-                    status.header.clone().unwrap_or_default();
-                let leader = leader_id(leader).unwrap_or_else(|| "none".to_owned());
-                format!(
-                    "{member_id:<width$x} {leader:<width$} {term:<6} {applied:<8} {revision:<8} {cluster_id:016x}"
-                )
-            }
-            Err(error) => escape::line(error),
-        };
-        lines.push_str(&format!("{address:<22} {cells}\n"));
+    row.insert(Column::Clients, answer.address.clone());
+    let status = match &answer.status {
+        Ok(status) => status,
+        Err(error) => {
+            row.insert(Column::Problems, error.clone());
+            return row;
+        }
+    };
+    let header = status.header.clone().unwrap_or_default();
+    row.insert(Column::Id, format!("{:x}", header.member_id));
+    row.insert(Column::Term, status.raft_term.to_string());
+    row.insert(Column::Applied, status.raft_applied_index.to_string());
+    row.insert(Column::Revision, header.revision.to_string());
+    if is_whole_cluster {
+        let bytes = |count: i64| size(count.unsigned_abs());
+        let problems = status.errors.iter().map(|it| it.rsplit(" alarm:").next().unwrap_or(it));
+        row.insert(Column::Size, bytes(status.db_size));
+        row.insert(Column::Used, bytes(status.db_size_in_use));
+        row.insert(Column::Quota, quota(status).map(bytes).unwrap_or_default());
+        row.insert(Column::Problems, Vec::from_iter(problems).join("; "));
+    } else {
+        let leader = answer.leader_name.clone().or(leader_id(leader));
+        row.insert(Column::Leader, leader.unwrap_or_else(|| "none".to_owned()));
+        row.insert(Column::Cluster, format!("{:016x}", header.cluster_id));
     }
-    lines
+    row
 }
 
 /// One endpoint's element of the `--json` output.
-fn to_json<'a>(
-    answer: &'a Answer<'_>,
-    name: Option<&'a String>,
-    linked: &'a Linked<'_>,
-    details: &'a Details<'_>,
-    report: Option<&'a ClusterReport>,
-) -> StatusJson<'a> {
-    let (endpoint, result) = answer;
-    let status = match result {
+fn to_json<'a>(answer: &'a Answer, report: Option<&'a ClusterReport>) -> StatusJson<'a> {
+    let Answer { address: endpoint, member, geo, details, .. } = answer;
+    let name = member.as_ref().map(|member| &member.name);
+    let status = match &answer.status {
         Ok(status) => status,
-        Err(error) => return StatusJson::Failed { endpoint, name, error: error.to_string() },
+        Err(error) => {
+            let member = member.as_ref().map(|member| format!("{:x}", member.id));
+            return StatusJson::Failed { endpoint, name, member, error: error.clone() };
+        }
     };
     let header = status.header.clone().unwrap_or_default();
     StatusJson::Answered {
@@ -215,9 +194,9 @@ fn to_json<'a>(
         size_in_use_bytes: status.db_size_in_use,
         quota_bytes: quota(status),
         problems: &status.errors,
-        oldest_revision: details.get(endpoint).and_then(|it| it.oldest_revision),
-        backups: details.get(endpoint).and_then(|it| it.backups.as_ref()),
-        links: linked.get(endpoint).map(|geo| &geo.links),
+        oldest_revision: details.as_ref().and_then(|it| it.oldest_revision),
+        backups: details.as_ref().and_then(|it| it.backups.as_ref()),
+        links: geo.as_ref().map(|geo| &geo.links),
         groups: report.map(|report| replicas_of(report, header.member_id)),
     }
 }
@@ -238,47 +217,51 @@ fn if_served<T>(answer: Result<T, ClientError>) -> Result<Option<T>, ClientError
     }
 }
 
-/// Asks all endpoints concurrently for their status, links and details. The answers keep the order of the endpoints.
-async fn query_all(members: &Endpoints) -> Result<(Vec<Answer<'_>>, Linked<'_>, Details<'_>), JoinError> {
-    let tasks = members.endpoints.iter().map(|address| {
-        let member = members.only(address);
-        tokio::spawn(async move {
-            let status = submit(&member, method::maintenance::STATUS, StatusRequest {}).await;
-            if status.is_err() {
-                return (status, Ok(None), Ok(None));
-            }
-            let geo = links_of(geo::fetch(&member, false).await);
-            (status, geo, if_served(submit(&member, method::diagnostics::PROBLEMS, ()).await))
-        })
-    });
-    // All tasks must be spawned before the first is awaited.
-    let tasks: Vec<_> = tasks.collect();
-
-    let mut answers = Vec::new();
-    let mut linked = Linked::new();
-    let mut details = Details::new();
-    for (address, task) in members.endpoints.iter().zip(tasks) {
-        let (status, geo, problems) = task.await?;
-        answers.push((address, status));
-        match geo {
-            Ok(geo) => linked.extend(geo.map(|geo| (address, geo))),
-            Err(error) => warn(&format_args!("cannot list the links of {address}: {error}")),
-        }
-        match problems {
-            Ok(problems) => details.extend(problems.map(|problems: Problems| (address, problems))),
-            Err(error) => warn(&format_args!("cannot ask {address} about its history and backups: {error}")),
-        }
+/// Asks one endpoint for its status, name, links and details.
+async fn query(endpoint: Endpoints, Target { member, address, obstacle }: Target) -> Answer {
+    let status = match obstacle {
+        Some(reason) => Err(reason),
+        None => submit(&endpoint, method::maintenance::STATUS, StatusRequest {})
+            .await
+            .map_err(|it| it.to_string()),
+    };
+    let mut answer = Answer { address, member, status, leader_name: None, geo: None, details: None };
+    let Ok(status) = &answer.status else { return answer };
+    let address = &answer.address;
+    // A learner of etcd refuses this call. Its row then has ids in the place of names.
+    if answer.member.is_none()
+        && let Ok(list) = cluster::list(&endpoint, false).await
+    {
+        let find = |id| list.members.iter().find(|member| member.id == id);
+        answer.member = status.header.as_ref().and_then(|header| find(header.member_id)).cloned();
+        answer.leader_name = find(status.leader).map(member_table::name);
     }
-    Ok((answers, linked, details))
+    match links_of(geo::fetch(&endpoint, false).await) {
+        Ok(geo) => answer.geo = geo,
+        Err(error) => warn(&format_args!("cannot list the links of {address}: {error}")),
+    }
+    match if_served(submit(&endpoint, method::diagnostics::PROBLEMS, ()).await) {
+        Ok(details) => answer.details = details,
+        Err(error) => warn(&format_args!("cannot ask {address} about its history and backups: {error}")),
+    }
+    answer
+}
+
+/// Asks all targets concurrently. The answers keep their order.
+async fn query_all(given: &Endpoints, targets: Vec<Target>) -> Result<Vec<Answer>, JoinError> {
+    let tasks = targets.into_iter().map(|target| tokio::spawn(query(given.only(&target.address), target)));
+    let mut answers = Vec::new();
+    // All tasks must be spawned before the first is awaited.
+    for task in Vec::from_iter(tasks) {
+        answers.push(task.await?);
+    }
+    Ok(answers)
 }
 
 /// Lists the data groups. Returns `None` if the cluster is not sharded, or if no member has answered.
-async fn list_groups(
-    members: &Endpoints,
-    answers: &[Answer<'_>],
-) -> Result<Option<ClusterReport>, ClientError> {
+async fn list_groups(members: &Endpoints, answers: &[Answer]) -> Result<Option<ClusterReport>, ClientError> {
     // The member that has applied the most has the latest map.
-    let answered = answers.iter().filter_map(|(address, answer)| Some((address, answer.as_ref().ok()?)));
+    let answered = answers.iter().filter_map(|it| Some((&it.address, it.status.as_ref().ok()?)));
     match answered.max_by_key(|(_, status)| status.raft_applied_index) {
         Some((address, _)) => list(&members.only(address)).await,
         None => Ok(None),
@@ -286,8 +269,8 @@ async fn list_groups(
 }
 
 /// Adds the sizes of each member's replicas to its status, which describes only the meta group.
-fn add_replica_sizes(answers: &mut [Answer<'_>], report: &ClusterReport) {
-    for status in answers.iter_mut().filter_map(|(_, answer)| answer.as_mut().ok()) {
+fn add_replica_sizes(answers: &mut [Answer], report: &ClusterReport) {
+    for status in answers.iter_mut().filter_map(|answer| answer.status.as_mut().ok()) {
         let member = status.header.as_ref().map_or(0, |header| header.member_id);
         for replica in replicas_of(report, member) {
             status.db_size += replica.size_bytes.cast_signed();
@@ -300,15 +283,9 @@ fn add_replica_sizes(answers: &mut [Answer<'_>], report: &ClusterReport) {
 pub(super) fn status(Arguments { cluster: asks_all, options }: &Arguments) -> ExitCode {
     let mut has_failed = false;
     let printed = run(async {
-        let (endpoints, names) = if *asks_all {
-            let members = cluster::members(&options.endpoints).await?;
-            members.into_iter().map(|member| (member.address, member.name)).unzip()
-        } else {
-            (options.endpoints.endpoints.clone(), Vec::new())
-        };
-        let members = &Endpoints { endpoints, ..options.endpoints.only("") };
-        let (mut answers, linked, details) = query_all(members).await?;
-        has_failed = answers.iter().any(|(_, answer)| answer.is_err());
+        let members = &options.endpoints;
+        let mut answers = query_all(members, cluster::targets(members, *asks_all).await?).await?;
+        has_failed = answers.iter().any(Answer::is_failure);
 
         let report = match list_groups(members, &answers).await {
             Ok(report) => report,
@@ -324,19 +301,13 @@ pub(super) fn status(Arguments { cluster: asks_all, options }: &Arguments) -> Ex
             add_replica_sizes(&mut answers, report);
         }
 
-        let mut lines = if *asks_all { member_table(&names, &answers) } else { endpoint_table(&answers) };
-        lines.push_str(&link_tables(&linked));
+        let mut lines = member_table::render(answers.iter().map(|it| row(it, &answers, *asks_all)).collect());
+        lines.push_str(&link_tables(&answers));
         if let Some(report) = &report {
             lines = format!("Meta group:\n{lines}\nData groups:\n{report}");
         }
-        lines.push_str(&recovery_lines(&answers, &details, *asks_all));
-        let objects: Vec<_> = answers
-            .iter()
-            .enumerate()
-            .map(|(position, answer)| {
-                to_json(answer, names.get(position), &linked, &details, report.as_ref())
-            })
-            .collect();
+        lines.push_str(&recovery_lines(&answers, *asks_all));
+        let objects = Vec::from_iter(answers.iter().map(|answer| to_json(answer, report.as_ref())));
         Ok::<_, StatusError>(options.output(&objects, lines))
     });
     if has_failed { ExitCode::from(FAILED) } else { printed }

@@ -7,13 +7,17 @@ pub(super) fn table<const N: usize>(
     header: [&str; N],
     rows: impl IntoIterator<Item = [String; N]>,
 ) -> String {
-    let rows = Vec::from_iter(
-        [header.map(str::to_owned)].into_iter().chain(rows.into_iter().map(|row| row.map(escape::line))),
-    );
+    align(header.map(str::to_owned).into(), rows.into_iter().map(Vec::from).collect())
+}
+
+/// As [`table`], for columns that vary. Each row must be as long as the header.
+pub(super) fn align(header: Vec<String>, mut rows: Vec<Vec<String>>) -> String {
+    rows.iter_mut().flatten().for_each(|cell| *cell = escape::line(&cell));
+    rows.insert(0, header);
     let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or_default();
-    let widths: [usize; N] = std::array::from_fn(width);
-    let line = |row: &[String; N]| {
-        let cells = row.iter().zip(widths).map(|(cell, width)| format!("{cell:<width$}  "));
+    let widths = Vec::from_iter((0..rows[0].len()).map(width));
+    let line = |row: &Vec<String>| {
+        let cells = row.iter().zip(&widths).map(|(cell, &width)| format!("{cell:<width$}  "));
         cells.collect::<String>().trim_end().to_owned() + "\n"
     };
     rows.iter().map(line).collect()

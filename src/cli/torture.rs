@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use super::{FAILED, USAGE, fail, fail_with_report, print};
 use crate::embed::config::engine;
+use crate::embed::config::engine::size_in;
 use crate::machine::Region;
 use crate::node::EngineKind;
 use crate::node::durations::parse_duration;
@@ -41,7 +42,7 @@ pub(super) struct Arguments {
         conflicts_with_all = ["record", "upgrade_from"])]
     shards: Option<u16>,
     /// The quota of each member, with --shards; the run then fills the targets of some moves
-    #[arg(long, value_name = "BYTES", requires = "shards", value_parser = clap::value_parser!(u64).range(1 << 20..))]
+    #[arg(long, value_name = "BYTES", requires = "shards", value_parser = size_in::<u64>(1 << 20..))]
     quota_backend_bytes: Option<u64>,
     /// Spread the cluster over regions with this many voters each, such as 2+2+1; it must survive the loss of any one
     #[arg(long, value_name = "LAYOUT", conflicts_with_all = ["nodes", "shards", "spares", "upgrade_from"])]

@@ -15,7 +15,7 @@ use tonic::{Code, Status};
 
 use super::request::{KeyValueJson, Keys, ShardOption, block_on, key_value_lines, revision};
 use super::{FAILED, fail, print, warn};
-use crate::client::{ClientError, Failover, TIMEOUT, call_streaming, requiring_leader};
+use crate::client::{ClientError, Failover, call_streaming, request_timeout, requiring_leader};
 use crate::proto::dkv::ClusterReport;
 use crate::proto::event::EventType;
 use crate::proto::watch_request::RequestUnion;
@@ -193,7 +193,7 @@ impl Watch {
             requiring_leader(WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) });
         let request = pinned(request, cursor.group);
         let call = call_streaming(failover.channel().await?, method::watch::WATCH, request);
-        let opened = timeout(TIMEOUT, call).await.map_err(|_| failover.timed_out())?;
+        let opened = timeout(request_timeout(), call).await.map_err(|_| failover.timed_out())?;
         let mut responses = opened.map_err(|status| members.failed(status))?;
         while let Some(response) = responses.message().await.map_err(|status| members.failed(status))? {
             let WatchResponse { header, created, canceled, compact_revision, cancel_reason, events, .. } =

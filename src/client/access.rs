@@ -11,6 +11,7 @@ use http::Uri;
 use tonic::transport::Endpoint;
 
 use super::credentials::ClientTls;
+use super::saved::Readings;
 use crate::tls::{self, HandshakeError};
 
 /// A longer file is the wrong file.
@@ -40,23 +41,36 @@ impl UserFile {
     }
 
     /// The name and the password.
-    pub(crate) fn read(&self) -> Result<(String, String), UserFileError> {
+    pub(crate) fn read(&self) -> Result<Readings, UserFileError> {
         let failed = |source| UserFileError { prefix: self.prefix, path: self.path.clone(), source };
-        let text = File::open(&self.path)
-            .and_then(|file| io::read_to_string(file.take(FILE_BYTES_MAX + 1)))
-            .map_err(failed)?;
-        let line = text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']);
+        let text =
+            match File::open(&self.path).and_then(|file| io::read_to_string(file.take(FILE_BYTES_MAX + 1))) {
+                // PowerShell writes UTF-16.
+                Err(error) if error.kind() == io::ErrorKind::InvalidData => tls::text::read(&self.path)
+                    .ok()
+                    .filter(|text| !text.contains(char::REPLACEMENT_CHARACTER))
+                    .ok_or(error),
+                text => text,
+            };
+        let text = text.map_err(failed)?;
+        let line = without_comments(text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']));
         match line.split_once(':') {
             Some((name, password))
                 if !name.is_empty() && !line.contains('\n') && text.len() as u64 <= FILE_BYTES_MAX =>
             {
-                Ok((name.to_owned(), password.to_owned()))
+                Ok(Readings::saved(name, password))
             }
             _ => Err(failed(io::Error::other(format!(
                 "expected one line NAME:PASSWORD of up to {FILE_BYTES_MAX} bytes"
             )))),
         }
     }
+}
+
+/// The only line that is neither blank nor a comment, or else the whole text: a user's name may start with `#`.
+fn without_comments(text: &str) -> &str {
+    let lines = text.split(['\r', '\n']).filter(|line| line.trim().starts_with(|first| first != '#'));
+    if let [line] = Vec::from_iter(lines)[..] { line } else { text }
 }
 
 /// The files for `https` URLs. They are read for each connection, so they can be replaced at any time.

@@ -9,7 +9,8 @@ use tonic::transport::Channel;
 use tonic::{Request, Status};
 
 use super::encoded::{Encoded, decode, encode};
-use super::token::{Token, needs_login};
+use super::saved::Readings;
+use super::token::{Token, WRONG_PASSWORD, needs_login};
 use crate::proto::{AuthenticateRequest, method};
 
 /// A stream starts with a token that is at most this old. etcd accepts a stream with an expired token, and fails later.
@@ -17,8 +18,7 @@ const STREAM_TOKEN_AGE: Duration = Duration::from_millis(500);
 
 /// One user's login at one member.
 pub(super) struct Session {
-    name: String,
-    password: String,
+    user: Readings,
     /// The latest token, and when it arrived.
     latest: Mutex<Option<(Token, Instant)>>,
     /// Held during a login, so that concurrent calls make the member hash the password once.
@@ -26,13 +26,8 @@ pub(super) struct Session {
 }
 
 impl Session {
-    pub(super) fn new(name: &str, password: &str) -> Session {
-        Session {
-            name: name.to_owned(),
-            password: password.to_owned(),
-            latest: Mutex::default(),
-            turn: ().into(),
-        }
+    pub(super) fn new(user: Readings) -> Session {
+        Session { user, latest: Mutex::default(), turn: ().into() }
     }
 
     fn latest(&self) -> MutexGuard<'_, Option<(Token, Instant)>> {
@@ -53,7 +48,7 @@ impl Session {
         if let Some(latest) = usable() {
             return Ok(latest);
         }
-        let token = Box::pin(connection.authenticate(&self.name, &self.password)).await?;
+        let token = Box::pin(connection.authenticate(&self.user)).await?;
         Ok(self.latest().insert((token, Instant::now())).clone())
     }
 }
@@ -83,8 +78,19 @@ impl Connection {
     }
 
     /// Exchanges a password for a token. The call itself carries no token.
-    pub(crate) async fn authenticate(&self, name: &str, password: &str) -> Result<Token, Status> {
-        let request = encode(AuthenticateRequest { name: name.to_owned(), password: password.to_owned() });
+    pub(crate) async fn authenticate(&self, user: &Readings) -> Result<Token, Status> {
+        let mut answer = self.authenticate_as(&user.exact).await;
+        for other in &user.others {
+            if answer.as_ref().is_err_and(|status| status.message().starts_with(WRONG_PASSWORD)) {
+                answer = self.authenticate_as(other).await;
+            }
+        }
+        answer
+    }
+
+    async fn authenticate_as(&self, reading: &[String; 2]) -> Result<Token, Status> {
+        let [name, password] = reading.clone();
+        let request = encode(AuthenticateRequest { name, password });
         let path = PathAndQuery::from_static(method::auth::AUTHENTICATE);
         let answer = self.ready().await?.unary(request, path, Encoded).await;
         Token::from_answer(answer.and_then(|response| decode(response.into_inner())))

@@ -19,8 +19,21 @@ pub(crate) struct ClientTls {
     client_key: Option<PathBuf>,
 }
 
-fn read(path: &Path) -> Result<String, EndpointError> {
-    crate::tls::read_pem(path).map_err(|source| EndpointError::Read { path: path.to_owned(), source })
+/// The ends of the labels in a PEM file.
+const CERTIFICATE: &str = "CERTIFICATE-----";
+const KEY: &str = "PRIVATE KEY-----";
+
+/// Reads a file that must have this label. tonic would accept a CA file without certificates, and trust no server.
+fn read(path: &Path, label: &str, expected: &'static str) -> Result<String, EndpointError> {
+    let path = path.to_owned();
+    let found = match crate::tls::read_pem(&path) {
+        Err(source) => return Err(EndpointError::Read { path, source }),
+        Ok(text) if text.contains(label) => return Ok(text),
+        Ok(text) if text.contains(KEY) => "a private key",
+        Ok(text) if text.contains(CERTIFICATE) => "a certificate",
+        Ok(_) => "neither a certificate nor a key",
+    };
+    Err(EndpointError::WrongFile { path, found, expected })
 }
 
 impl ClientTls {
@@ -51,10 +64,13 @@ impl ClientTls {
     /// The TLS configuration, or `None` for plain text.
     pub(crate) fn config(&self) -> Result<Option<ClientTlsConfig>, EndpointError> {
         let Some(authorities) = &self.cacert else { return Ok(None) };
-        let config = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(read(authorities)?));
+        let authorities = read(authorities, CERTIFICATE, "the CA's certificate")?;
+        let config = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(authorities));
         Ok(Some(match (&self.cert, &self.client_key) {
             (Some(certificate), Some(key)) => {
-                config.identity(Identity::from_pem(read(certificate)?, read(key)?))
+                let certificate = read(certificate, CERTIFICATE, "the client's certificate")?;
+                let key = read(key, KEY, "the client's private key")?;
+                config.identity(Identity::from_pem(certificate, key))
             }
             _ => config,
         }))

@@ -4,12 +4,15 @@ use std::error::Error;
 use std::io;
 use std::path::PathBuf;
 
+use http::Uri;
 use tonic::{Code, Status};
 
-use super::TIMEOUT;
+use super::request_timeout;
 use super::token::{ANONYMOUS, is_denied};
 use crate::proto::metadata;
 use crate::tls::HandshakeError;
+
+const WRONG_PORT: &str = "use a member's client port (usually 2379), not its peer or metrics port";
 
 /// Why a request failed.
 #[derive(Debug, thiserror::Error)]
@@ -20,13 +23,13 @@ pub(crate) enum ClientError {
     #[error("no member answers at {}", describe_all(.0))]
     Unreachable(Vec<(String, Unreachable)>),
     /// The member answered with an error.
-    #[error("{}{}{}", .0.message(), login_hint(.0), rate_hint(.0))]
+    #[error("{}{}{}", message(.0), login_hint(.0), rate_hint(.0))]
     Rejected(#[source] Status),
     /// The connection failed during the request.
-    #[error("{}{}", root_cause(.source), certificate_hint(*.may_need_certificate))]
+    #[error("{}{}; if this persists, {WRONG_PORT}", root_cause(.source), certificate_hint(*.may_need_certificate))]
     Transport { source: Status, may_need_certificate: bool },
     /// A write timed out. It is not retried, because it may have taken effect.
-    #[error("{address} did not answer within {} seconds: the request may have taken effect", TIMEOUT.as_secs())]
+    #[error("{address} did not answer within {} seconds: the request may have taken effect", request_timeout().as_secs_f64())]
     OutcomeUnknown { address: String },
 }
 
@@ -61,7 +64,9 @@ pub(crate) enum EndpointError {
     MissingAuthority(String),
     #[error("{}: {source}", path.display())]
     Read { path: PathBuf, source: io::Error },
-    #[error("--cacert, --cert or --key is invalid: {}", root_cause(.0))]
+    #[error("{} holds {found}, but must hold {expected} in PEM", path.display())]
+    WrongFile { path: PathBuf, found: &'static str, expected: &'static str },
+    #[error("--cacert, --cert or --key is invalid: {}", credentials_problem(.0))]
     InvalidCredentials(#[source] tonic::transport::Error),
 }
 
@@ -77,7 +82,7 @@ pub(crate) enum Unreachable {
     /// The member is paused or overloaded, or packets are dropped.
     #[error("timed out")]
     Timeout,
-    #[error("the server closed the connection{}", certificate_hint(*.may_need_certificate))]
+    #[error("the server closed the connection{}; if this persists, {WRONG_PORT}", certificate_hint(*.may_need_certificate))]
     Closed { may_need_certificate: bool },
     /// The member refuses the caller.
     #[error("{}", .0.message())]
@@ -94,10 +99,43 @@ impl Unreachable {
     /// The address, followed by the reason unless that is the usual one: nothing listens there.
     pub(crate) fn describe(&self, address: &str) -> String {
         match self {
-            Unreachable::Connect(_) => address.to_owned(),
+            // Such an address is valid, because a proxy may serve port 80 or 443.
+            Unreachable::Connect(_) | Unreachable::Timeout if lacks_port(address) => {
+                format!("{address} (the address has no port: clients usually connect to port 2379)")
+            }
+            Unreachable::Connect(error) => match root_cause(error) {
+                cause if is_refusal(cause) => address.to_owned(),
+                cause if cause.to_string().contains("HTTP/2 was not negotiated") => {
+                    format!("{address} (the port does not serve gRPC: {WRONG_PORT})")
+                }
+                cause => format!("{address} ({cause})"),
+            },
             reason => format!("{address} ({reason})"),
         }
     }
+}
+
+/// Whether an address names only a host.
+pub(crate) fn lacks_port(address: &str) -> bool {
+    !address.starts_with("unix:") && address.trim().parse::<Uri>().is_ok_and(|uri| uri.port().is_none())
+}
+
+fn is_refusal(cause: &(dyn Error + 'static)) -> bool {
+    cause.downcast_ref::<io::Error>().is_some_and(|error| error.kind() == io::ErrorKind::ConnectionRefused)
+}
+
+/// The member's message. tonic also makes up a status for an answer in plain HTTP, which only its text reveals.
+fn message(status: &Status) -> String {
+    let marks = ["while receiving response with status: ", "mapped from HTTP status code "];
+    match marks.iter().find_map(|mark| status.message().split_once(mark)) {
+        Some((_, code)) => format!("the endpoint answers with HTTP {code} instead of gRPC: {WRONG_PORT}"),
+        None => status.message().to_owned(),
+    }
+}
+
+fn credentials_problem(error: &tonic::transport::Error) -> String {
+    let cause = root_cause(error).to_string();
+    if cause.contains("KeyMismatch") { "the key belongs to another certificate".to_owned() } else { cause }
 }
 
 fn describe_all(failures: &[(String, Unreachable)]) -> String {
@@ -129,9 +167,21 @@ fn certificate_hint(may_need_certificate: bool) -> &'static str {
     }
 }
 
-fn root_cause<'a>(mut error: &'a (dyn Error + 'static)) -> &'a dyn Error {
+fn root_cause<'a>(mut error: &'a (dyn Error + 'static)) -> &'a (dyn Error + 'static) {
     while let Some(source) = error.source() {
         error = source;
     }
     error
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Unreachable;
+
+    #[test]
+    fn a_missing_port_is_named_as_the_cause() {
+        let is_named = |address| Unreachable::Timeout.describe(address).contains("has no port");
+        assert!(["host", "10.0.0.1", "https://host/", "[::1]"].into_iter().all(is_named));
+        assert!(!["host:1", "https://[::1]:1", "unix://socket"].into_iter().any(is_named));
+    }
 }

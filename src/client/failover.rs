@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Request};
 
-use super::{CONNECT_TIMEOUT, ClientError, Connection, Endpoints, TIMEOUT, Unreachable, call};
+use super::{CONNECT_TIMEOUT, ClientError, Connection, Endpoints, Unreachable, call, request_timeout};
 use crate::proto::metadata;
 
 /// How long a connection may be silent before it is tested with a ping. etcd refuses pings more often than every
@@ -40,7 +40,7 @@ pub(crate) struct Failover<'a> {
 impl<'a> Failover<'a> {
     pub(crate) fn new(members: &'a Endpoints) -> Failover<'a> {
         let unreachable = Some(Vec::new());
-        let deadline = Instant::now() + TIMEOUT;
+        let deadline = Instant::now() + request_timeout();
         Failover {
             members,
             current: 0,
@@ -63,7 +63,7 @@ impl<'a> Failover<'a> {
         I: Message + Clone + 'static,
         O: Message + Default + 'static,
     {
-        let answer = timeout(TIMEOUT, call::<I, O>(self.channel().await?, method, request)).await;
+        let answer = timeout(request_timeout(), call::<I, O>(self.channel().await?, method, request)).await;
         let response = answer.map_err(|_| self.timed_out())?.map_err(|status| self.members.failed(status))?;
         self.succeeded();
         Ok(response)
@@ -87,7 +87,9 @@ impl<'a> Failover<'a> {
         }
         let endpoint = self.members.endpoint(self.address())?;
         let endpoint = endpoint.http2_keep_alive_interval(PING_INTERVAL).keep_alive_timeout(PING_TIMEOUT);
-        let connected = timeout(CONNECT_TIMEOUT, endpoint.connect()).await.map_err(|_| self.timed_out())?;
+        let connected = timeout(CONNECT_TIMEOUT.min(request_timeout()), endpoint.connect())
+            .await
+            .map_err(|_| self.timed_out())?;
         let channel = connected.map_err(|error| self.unreachable(error.into()))?;
         Ok(self.channel.insert(self.members.login.over(self.address(), channel)).clone())
     }

@@ -9,6 +9,7 @@ use clap::{ArgMatches, Args, Command, FromArgMatches};
 use tonic::transport::Channel;
 
 use super::connection::{Connection, Session};
+use super::saved::Readings;
 
 /// Text that may contain a password. `Debug` does not show it.
 #[derive(Clone)]
@@ -28,7 +29,7 @@ impl fmt::Debug for Secret {
 
 #[derive(Args)]
 struct LoginFlags {
-    /// User to authenticate as [env: DKV_USER]
+    /// User to authenticate as; a terminal asks for a missing password [env: DKV_USER]
     #[arg(long, value_name = "NAME[:PASSWORD]")]
     user: Option<Secret>,
     /// Password of --user; the variable keeps it out of the process list [env: DKV_PASSWORD]
@@ -56,8 +57,7 @@ fn variable(prefix: &str, flag: &str) -> String {
 pub(crate) struct Login(Option<Arc<Account>>);
 
 struct Account {
-    name: String,
-    password: String,
+    user: Readings,
     /// By address: a silent member must not delay logins at others, and the addresses may be of several clusters.
     sessions: Mutex<BTreeMap<String, Arc<Session>>>,
 }
@@ -68,9 +68,11 @@ impl Login {
     }
 
     pub(crate) fn new(name: &str, password: &str) -> Login {
-        let name = name.to_owned();
-        let password = password.to_owned();
-        Login(Some(Arc::new(Account { name, password, sessions: Mutex::default() })))
+        Login::of(Readings::exact(name, password))
+    }
+
+    pub(crate) fn of(user: Readings) -> Login {
+        Login(Some(Arc::new(Account { user, sessions: Mutex::default() })))
     }
 
     /// Combines the flags `--PREFIXuser` and `--PREFIXpassword` with their variables. As in `etcdctl`, a name may contain
@@ -87,6 +89,7 @@ impl Login {
                 .transpose()
                 .map_err(|_| LoginError::NotText(variable(prefix, flag)))
         };
+        let is_typed = user.as_ref().is_some_and(|user| password.is_some() || user.0.contains(':'));
         let user = user.map_or_else(|| read("user"), |user| Ok(Some(user.0)))?.unwrap_or_default();
         let (name, password) = match (password, user.split_once(':')) {
             (Some(password), _) => (&*user, password.0),
@@ -94,15 +97,22 @@ impl Login {
             (None, None) if user.is_empty() => return Ok(Login::default()),
             (None, None) => (&*user, read("password")?.ok_or(LoginError::NoPassword(prefix))?),
         };
-        if name.is_empty() { Err(LoginError::NoName(prefix)) } else { Ok(Login::new(name, &password)) }
+        if name.is_empty() {
+            return Err(LoginError::NoName(prefix));
+        }
+        Ok(Login::of(if is_typed {
+            Readings::exact(name, &password)
+        } else {
+            Readings::saved(name, &password)
+        }))
     }
 
     /// Makes this user's calls over a channel to `address`.
     pub(crate) fn over(&self, address: &str, channel: Channel) -> Connection {
-        let session = self.0.as_deref().map(|Account { name, password, sessions }| {
+        let session = self.0.as_deref().map(|Account { user, sessions }| {
             let mut sessions = sessions.lock().unwrap_or_else(PoisonError::into_inner);
             Arc::clone(
-                sessions.entry(address.to_owned()).or_insert_with(|| Session::new(name, password).into()),
+                sessions.entry(address.to_owned()).or_insert_with(|| Session::new(user.clone()).into()),
             )
         });
         Connection::new(channel, session)

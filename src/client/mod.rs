@@ -15,10 +15,12 @@ mod error;
 mod failover;
 mod login;
 pub(crate) mod messages;
+mod saved;
+mod timeouts;
 mod token;
 
 use std::error::Error;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use http::uri::PathAndQuery;
 use prost::Message;
@@ -37,11 +39,14 @@ pub(crate) use self::access::{
 pub(crate) use self::connection::Connection;
 pub(crate) use self::credentials::ClientTls;
 use self::encoded::{Encoded, decode, encode};
-pub(crate) use self::error::{ClientError, EndpointError, Unreachable};
+pub(crate) use self::error::{ClientError, EndpointError, Unreachable, lacks_port};
 pub(crate) use self::failover::{Failover, NO_LEADER, requiring_leader};
 pub(crate) use self::login::{Login, Secret};
+use self::timeouts::{CONNECT_TIMEOUT, TIMEOUT};
+pub(crate) use self::timeouts::{command_timeout, request_timeout, set_command_timeout};
 pub(crate) use self::token::{Token, is_denied, needs_login};
 use crate::proto::{SnapshotRequest, SnapshotResponse, StatusRequest, StatusResponse, metadata, method};
+use crate::tls::text::bare;
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Endpoints {
@@ -53,12 +58,6 @@ pub(crate) struct Endpoints {
     #[command(flatten)]
     pub(crate) login: Login,
 }
-
-/// The timeout for connecting, including the TLS handshake.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// The request timeout. It is longer than a member's own, so that the member's error arrives first.
-pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Makes one unary call.
 pub(crate) async fn call<I, O>(
@@ -214,6 +213,8 @@ impl Endpoints {
 
     /// The connection settings for `address`. An address without a scheme uses TLS if `--cacert` is set.
     pub(crate) fn endpoint(&self, address: &str) -> Result<Endpoint, EndpointError> {
+        // A list may have spaces after its commas.
+        let address = bare(address);
         let config = self.credentials.config()?;
         let scheme = if config.is_some() { "https" } else { "http" };
         let url = if address.contains("://") { address.to_owned() } else { format!("{scheme}://{address}") };
@@ -254,9 +255,9 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Whether a member answers at all. Connecting does not show this: the kernel accepts connections for a
 /// paused process.
-async fn responds(channel: Channel) -> bool {
+async fn responds(channel: Channel, limit: Duration) -> bool {
     let probe = call::<_, StatusResponse>(channel, method::maintenance::STATUS, StatusRequest::default());
-    timeout(RESPONSE_TIMEOUT, probe).await.is_ok()
+    timeout(limit, probe).await.is_ok()
 }
 
 /// Connects to the endpoints in order, and skips the unreachable ones.
@@ -265,11 +266,28 @@ pub(crate) struct Reachable<'a> {
     remaining: std::slice::Iter<'a, String>,
     /// The addresses that were skipped, and why.
     skipped: Vec<(String, Unreachable)>,
+    started: Instant,
 }
 
 impl<'a> Reachable<'a> {
     pub(crate) fn of(members: &'a Endpoints) -> Reachable<'a> {
-        Reachable { members, remaining: members.endpoints.iter(), skipped: Vec::new() }
+        Reachable {
+            members,
+            remaining: members.endpoints.iter(),
+            skipped: Vec::new(),
+            started: Instant::now(),
+        }
+    }
+
+    /// What is left of `--command-timeout`, which covers all endpoints together.
+    fn time_left(&self) -> Option<Duration> {
+        command_timeout().map(|limit| limit.saturating_sub(self.started.elapsed()))
+    }
+
+    /// Shortens a wait for one member, so that the remaining ones get their turn.
+    fn share(&self, usual: Duration) -> Duration {
+        let members = u32::try_from(self.remaining.len() + 1).unwrap_or(u32::MAX);
+        self.time_left().map_or(usual, |left| usual.min(left / members))
     }
 
     /// Connects to the next member. Each member but the last must answer a probe first.
@@ -280,8 +298,11 @@ impl<'a> Reachable<'a> {
         while let Some(address) = self.remaining.next() {
             let endpoint = self.members.endpoint(address)?.connect_timeout(CONNECT_TIMEOUT);
             // `connect_timeout` does not cover the TLS handshake.
-            match timeout(CONNECT_TIMEOUT, endpoint.connect()).await {
-                Ok(Ok(channel)) if self.remaining.len() == 0 || responds(channel.clone()).await => {
+            match timeout(self.share(CONNECT_TIMEOUT), endpoint.connect()).await {
+                Ok(Ok(channel))
+                    if self.remaining.len() == 0
+                        || responds(channel.clone(), self.share(RESPONSE_TIMEOUT)).await =>
+                {
                     return Ok((address, self.members.login.over(address, channel)));
                 }
                 Ok(Ok(_)) | Err(_) => self.skip(address),
@@ -320,13 +341,14 @@ async fn submit_encoded(
     loop {
         let (address, channel) = reachable.next().await?;
         // A write has not been sent while the login lasts, so the next member may still get it.
-        let Ok(login) = timeout(TIMEOUT, channel.log_in()).await else {
+        let Ok(login) = timeout(reachable.time_left().unwrap_or(TIMEOUT), channel.log_in()).await else {
             reachable.skip(address);
             continue;
         };
         login.map_err(|status| members.failed(status))?;
         let request = Request::from_parts(metadata.clone(), extensions.clone(), message.clone());
-        match timeout(TIMEOUT, call_encoded(channel, method, request)).await {
+        match timeout(reachable.time_left().unwrap_or(TIMEOUT), call_encoded(channel, method, request)).await
+        {
             Ok(answer) => return answer.map(Response::into_inner).map_err(|status| members.failed(status)),
             Err(_) if READS.contains(&method) => reachable.skip(address),
             Err(_) => return Err(ClientError::OutcomeUnknown { address: address.clone() }),

@@ -9,7 +9,7 @@ use crate::proto::{AuthenticateResponse, metadata};
 pub(super) const ANONYMOUS: &str = "etcdserver: user name is empty";
 const OLD_REVISION: &str = "etcdserver: revision of auth store is old";
 const NOT_ENABLED: &str = "etcdserver: authentication is not enabled";
-const WRONG_PASSWORD: &str = "etcdserver: authentication failed";
+pub(super) const WRONG_PASSWORD: &str = "etcdserver: authentication failed";
 
 /// The result of a login. It is empty if authentication was off.
 #[derive(Clone, Default)]

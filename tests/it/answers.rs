@@ -53,7 +53,7 @@ fn a_command_for_all_members_names_one_that_it_cannot_ask() {
     cluster.text(0, &format!("member add --learner b 127.0.0.1:{}", free_port()));
     for command in ["status --cluster", "defrag --cluster"] {
         let output = printed(&cluster.dkv.run(&format!("{command} {}", cluster.endpoints())));
-        assert!(output.contains("is left out"), "{output}");
+        assert!(output.contains("it has not joined"), "{output}");
     }
 }
 

@@ -228,7 +228,8 @@ fn a_stranger_at_a_recycled_client_address_is_not_shown_as_a_member() {
     let mut about_b = events.filter(|line| line.starts_with(r#"data: {"name":"b""#));
     let first = about_b.next().expect("the page shows every member");
     assert!(first.contains("a member of another cluster answers at its address"), "{first}");
-    assert_eq!(parse(&a.ask(&dkv, "status --cluster --json")).as_array().map(Vec::len), Some(1));
+    let status = parse(&dkv.run(&format!("status --cluster --json --endpoints {}", a.address)).stdout);
+    assert!(status[1]["error"].as_str().is_some_and(|error| error.contains("another cluster")), "{status}");
 }
 
 #[test]

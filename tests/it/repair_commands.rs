@@ -125,7 +125,7 @@ fn a_local_cluster_on_quic_replaces_a_member_and_restarts() {
     let table = up.dkv(&["member", "list"]);
     let spare: Vec<_> = table
         .lines()
-        .find(|line| line.contains(" n4 "))
+        .find(|line| line.starts_with("n4 "))
         .expect("the table lists the member")
         .split_whitespace()
         .collect();

@@ -106,8 +106,8 @@ impl Remote {
     async fn log_in(&mut self) -> Result<(), RemoteError> {
         let Some(user) = self.user.clone() else { return Ok(()) };
         let read = spawn_blocking(move || user.read()).await;
-        let (name, password) = read.map_err(|error| RemoteError::Connection(error.to_string()))??;
-        self.token = in_time(self.connection.authenticate(&name, &password)).await?;
+        let user = read.map_err(|error| RemoteError::Connection(error.to_string()))??;
+        self.token = in_time(self.connection.authenticate(&user)).await?;
         Ok(())
     }
 

@@ -214,8 +214,8 @@ fn prepare(url: String, access: &LinkAccess) -> Result<(Endpoint, Login), String
         endpoint = tls.secure(endpoint).map_err(|error| error.to_string())?;
     }
     let Some(file) = &access.user else { return Ok((endpoint, Login::default())) };
-    let (name, password) = file.read().map_err(|error| error.to_string())?;
-    Ok((endpoint, Login::new(&name, &password)))
+    let user = file.read().map_err(|error| error.to_string())?;
+    Ok((endpoint, Login::of(user)))
 }
 
 async fn in_time<T>(work: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {

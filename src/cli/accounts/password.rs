@@ -2,10 +2,9 @@
 
 use std::io::{self, BufRead, IsTerminal, Read};
 
-use nix::sys::termios::{LocalFlags, SetArg, Termios, tcgetattr, tcsetattr};
-
-/// A longer line is not a password.
-const LINE_BYTES_MAX: u64 = 4096;
+use crate::cli::prompt::{LINE_BYTES_MAX, Terminal};
+use crate::cli::warn;
+use crate::tls::text::bare;
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Prompt {
@@ -16,39 +15,25 @@ pub(super) struct Prompt {
 
 impl Prompt {
     pub(super) fn read(&self, user: &str) -> io::Result<String> {
-        if !self.interactive || !io::stdin().is_terminal() {
+        let Some(terminal) = Terminal::open().filter(|_| self.interactive && io::stdin().is_terminal())
+        else {
             return line();
-        }
-        let shown = tcgetattr(io::stdin())?;
-        let mut hidden = shown.clone();
-        hidden.local_flags.remove(LocalFlags::ECHO);
-        hidden.local_flags.insert(LocalFlags::ECHONL);
-        let set = |state: &Termios| tcsetattr(io::stdin(), SetArg::TCSANOW, state);
-        let restored = shown.clone();
-        ctrlc::set_handler(move || {
-            _ = set(&restored);
-            std::process::exit(130);
-        })
-        .map_err(io::Error::other)?;
-        set(&hidden)?;
-        let ask = |question: &str| {
-            eprint!("{question}: ");
-            line()
         };
-        let answers =
-            ask(&format!("New password of {user:?}")).and_then(|first| Ok((first, ask("Type it again")?)));
-        set(&shown)?;
-        let (first, second) = answers?;
+        let first = terminal.ask(&format!("New password of {user:?}"))?;
+        let second = terminal.ask("Type it again")?;
         if first == second { Ok(first) } else { Err(io::Error::other("the passwords differ")) }
     }
 }
 
 fn line() -> io::Result<String> {
     let mut line = String::new();
-    io::stdin().lock().take(LINE_BYTES_MAX + 1).read_line(&mut line)?;
+    io::stdin().lock().take(LINE_BYTES_MAX as u64 + 1).read_line(&mut line)?;
     let password = line.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']);
-    if password.is_empty() || line.len() as u64 > LINE_BYTES_MAX {
+    if password.is_empty() || line.len() > LINE_BYTES_MAX {
         return Err(io::Error::other(format!("the password must be a line of 1 to {LINE_BYTES_MAX} bytes")));
+    }
+    if bare(password) != password {
+        warn(&"the line has quotes, outer spaces or a comment, which become part of the password");
     }
     Ok(password.to_owned())
 }

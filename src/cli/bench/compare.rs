@@ -11,6 +11,7 @@ use super::engine::create_directory;
 use crate::api::Workers;
 use crate::cli::{FAILED, USAGE, fail, print};
 use crate::embed::config;
+use crate::embed::config::engine::size_in;
 use crate::node::EngineKind;
 use crate::tools::bench::compare::{self, Comparison, Idle, Name, Row, Settings, Spreads, Summary};
 use crate::tools::bench::engine::rounded;
@@ -43,7 +44,7 @@ pub(super) struct Arguments {
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=3600))]
     seconds: u64,
     /// Size of each value, in bytes
-    #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u32).range(0..=1_000_000))]
+    #[arg(long, default_value_t = 256, value_parser = size_in::<u32>(0..=1_000_000))]
     value_bytes: u32,
     /// Number of distinct keys
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..=100_000_000))]

@@ -9,6 +9,7 @@ use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 
 use crate::cli::{FAILED, fail};
+use crate::embed::config::engine::size_in;
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Arguments {
@@ -19,7 +20,7 @@ pub(super) struct Arguments {
     #[arg(long)]
     threads: Option<NonZeroU16>,
     /// Size of the value in each response, in bytes
-    #[arg(long, value_parser = clap::value_parser!(u32).range(0..=1_000_000))]
+    #[arg(long, value_parser = size_in::<u32>(0..=1_000_000))]
     value_bytes: u32,
 }
 

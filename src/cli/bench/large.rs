@@ -9,6 +9,7 @@ use serde::Serialize;
 
 use super::large_table::{Advantage, name, table};
 use crate::cli::{USAGE, fail, print};
+use crate::embed::config::engine::size_in;
 use crate::embed::config::engine::{cache_size, engine, size};
 use crate::node::EngineKind;
 use crate::tools::bench::large::{
@@ -32,7 +33,7 @@ pub(super) struct Arguments {
     #[arg(long, value_name = "SIZE", default_value = "400MiB", value_parser = data_size)]
     first_bytes: u64,
     /// Size of each value, in bytes; values are incompressible
-    #[arg(long, default_value_t = 4000, value_parser = clap::value_parser!(u32).range(0..=1_000_000))]
+    #[arg(long, default_value_t = 4000, value_parser = size_in::<u32>(0..=1_000_000))]
     value_bytes: u32,
     /// Write the keys in ascending order instead of a scattered one
     #[arg(long)]

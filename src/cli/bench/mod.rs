@@ -18,6 +18,7 @@ use serde::Serialize;
 use super::{FAILED, fail, fail_with_report, print};
 use crate::client::Endpoints;
 use crate::embed::config;
+use crate::embed::config::engine::size_in;
 use crate::node::EngineKind;
 use crate::tools::bench::catch_up::{self, CatchUp};
 use crate::tools::bench::failover::{self, Failover};
@@ -106,7 +107,7 @@ struct LoadArguments {
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=3600))]
     seconds: u64,
     /// Size of each value, in bytes
-    #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u32).range(0..=1_000_000))]
+    #[arg(long, default_value_t = 256, value_parser = size_in::<u32>(0..=1_000_000))]
     value_bytes: u32,
     /// Number of distinct keys
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..=100_000_000))]
@@ -150,7 +151,7 @@ struct FanOutArguments {
     #[arg(long, default_value_t = 5000, value_parser = clap::value_parser!(u32).range(1..=10_000_000))]
     puts: u32,
     /// Size of each value, in bytes
-    #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u32).range(0..=1_000_000))]
+    #[arg(long, default_value_t = 256, value_parser = size_in::<u32>(0..=1_000_000))]
     value_bytes: u32,
     #[command(flatten)]
     local: LocalArguments,
@@ -177,7 +178,7 @@ struct ListArguments {
     #[arg(long, default_value_t = 500, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     page_keys: u32,
     /// Size of each value, in bytes
-    #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u32).range(0..=1_000_000))]
+    #[arg(long, default_value_t = 256, value_parser = size_in::<u32>(0..=1_000_000))]
     value_bytes: u32,
     #[command(flatten)]
     local: LocalArguments,
@@ -216,7 +217,7 @@ struct CatchUpArguments {
     #[arg(long, default_value_t = 200_000, value_parser = clap::value_parser!(u64).range(1..=100_000_000))]
     misses: u64,
     /// Size of each value, in bytes
-    #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u32).range(0..=1_000_000))]
+    #[arg(long, default_value_t = 256, value_parser = size_in::<u32>(0..=1_000_000))]
     value_bytes: u32,
     /// Number of distinct keys
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1..=100_000_000))]

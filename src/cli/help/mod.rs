@@ -11,11 +11,11 @@ use std::fmt::Write;
 use clap::{Command, CommandFactory};
 
 const GROUPS: [(&str, &str); 6] = [
-    ("Commands to run a cluster", "up serve cert completions"),
-    ("Commands for keys", "put get ls del txn watch history undo lease"),
+    ("Commands to run a cluster", "up serve cert completions version"),
+    ("Commands for keys", "put get ls del txn watch history undo lease lock"),
     (
         "Commands to operate a cluster",
-        "status top du quota limit doctor member move-leader config alarm compact defrag shard geo",
+        "context status endpoint top du quota limit doctor member move-leader config alarm compact defrag shard geo",
     ),
     ("Commands for users and roles", "user role auth"),
     ("Commands to back up, restore and migrate", "snapshot takeover import recover wal"),

@@ -7,6 +7,7 @@ use std::{env, fs};
 use clap::{Arg, Command};
 
 use super::GROUPS;
+use crate::cli::connection;
 
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference/commands.md");
 
@@ -17,9 +18,6 @@ const HEAD: &str = "<!-- Generated from the help of dkv by `UPDATE_GOLDENS=1 car
 This page has the text of `dkv COMMAND --help` for every command. [The command line](cli.md) describes what all commands
 share, and [Configuration](configuration.md) how `dkv serve` reads its settings.
 ";
-
-/// The flags of all commands that contact a cluster. The page lists them once.
-const CONNECTION: [&str; 6] = ["endpoints", "cacert", "cert", "key", "user", "password"];
 
 /// Help text as Markdown that shows the same characters, also within a table.
 fn escape(text: &(impl ToString + ?Sized)) -> String {
@@ -40,7 +38,7 @@ fn summary(command: &Command) -> String {
 }
 
 fn is_connection_flag(argument: &Arg) -> bool {
-    argument.get_long().is_some_and(|name| CONNECTION.contains(&name))
+    argument.get_long().is_some_and(|name| connection::FLAGS.contains(&name))
 }
 
 fn row(argument: &Arg) -> String {
@@ -87,7 +85,7 @@ fn section(path: &str, command: &Command) -> String {
     let mut arguments = Vec::from_iter(command.get_arguments().filter(is_shown));
     arguments.sort_by_key(|argument| (!argument.is_positional(), argument.get_display_order()));
     let connects =
-        arguments.iter().filter(|argument| is_connection_flag(argument)).count() == CONNECTION.len();
+        arguments.iter().filter(|argument| is_connection_flag(argument)).count() == connection::FLAGS.len();
     if connects {
         text += "It takes the [connection flags](#connection-flags).\n";
     }

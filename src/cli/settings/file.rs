@@ -1,14 +1,11 @@
 //! Reads `--config-file`, which is TOML or etcd's YAML. The content decides which, whatever the file is called.
 
-use std::fs::File;
-use std::io::{self, Read};
 use std::path::Path;
 
-use toml::de::{DeTable, DeValue};
+use toml::de::DeTable;
 
 use super::{Found, SettingsError, Source, lookalikes, yaml};
-
-pub(super) const FILE_BYTES_MAX: usize = 1 << 20;
+use crate::cli::text_file::{flag_value, line_at, load};
 
 pub(super) const WRONG_TYPE: &str = "the value must be a string, an integer, a boolean or an array of these";
 
@@ -50,29 +47,6 @@ pub(super) fn read(path: &Path) -> Result<Vec<Found>, SettingsError> {
     found.collect()
 }
 
-/// Reads UTF-8, or UTF-16 with a byte order mark. Invalid bytes are replaced, because comments may have any encoding.
-fn load(path: &Path) -> io::Result<String> {
-    let mut bytes = Vec::new();
-    File::open(path)?.take(FILE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes)?;
-    if bytes.len() > FILE_BYTES_MAX {
-        return Err(io::Error::other("a configuration file can have at most 1 MiB"));
-    }
-    let utf16 = |unit: fn([u8; 2]) -> u16| {
-        String::from_utf16_lossy(&Vec::from_iter(bytes.as_chunks().0.iter().copied().map(unit)))
-    };
-    let text = match bytes[..] {
-        [0xff, 0xfe, ..] => utf16(u16::from_le_bytes),
-        [0xfe, 0xff, ..] => utf16(u16::from_be_bytes),
-        _ => String::from_utf8_lossy(&bytes).into_owned(),
-    };
-    // The YAML parser would take this byte for the end of the file.
-    if text.contains('\0') {
-        return Err(io::Error::other("the file contains a zero byte: save it as UTF-8"));
-    }
-    // Files that were concatenated have byte order marks in the middle too.
-    Ok(text.replace('\u{feff}', "").replace("\r\n", "\n").replace('\r', "\n"))
-}
-
 /// Whether the first setting has the form `key = value`, or is a table.
 fn is_toml(text: &str) -> bool {
     let first = text.lines().map(str::trim).find(|line| !line.is_empty() && !line.starts_with('#'));
@@ -80,28 +54,14 @@ fn is_toml(text: &str) -> bool {
 }
 
 fn toml(text: &str) -> Result<Vec<Entry>, Problem> {
-    let line = |at: usize| text.as_bytes()[..at].iter().filter(|byte| **byte == b'\n').count() + 1;
+    let line = |at| line_at(text, at);
     let table = DeTable::parse(text)
         .map_err(|error| (line(error.span().map_or(0, |span| span.start)), error.message().to_owned()))?;
     let entries = table.get_ref().iter().map(|(key, value)| {
         let line = line(key.span().start);
         let setting = key.get_ref().to_string();
-        let value = plain(value.get_ref()).ok_or_else(|| (line, format!("{setting}: {WRONG_TYPE}")))?;
+        let value = flag_value(value.get_ref()).ok_or_else(|| (line, format!("{setting}: {WRONG_TYPE}")))?;
         Ok(Entry { line, setting, path: None, value })
     });
     entries.collect()
-}
-
-/// A value in the form that its flag takes.
-fn plain(value: &DeValue<'_>) -> Option<String> {
-    match value {
-        DeValue::String(text) => Some(text.to_string()),
-        DeValue::Integer(number) => Some(number.to_string()),
-        DeValue::Boolean(is_so) => Some(is_so.to_string()),
-        DeValue::Array(items) => {
-            let items: Option<Vec<_>> = items.iter().map(|item| plain(item.get_ref())).collect();
-            Some(items?.join(","))
-        }
-        _ => None,
-    }
 }

@@ -131,10 +131,10 @@ pub(super) fn complete<A: clap::Args>(
         unknown: Vec::new(),
         notices: Vec::new(),
     };
-    process::flags(given, &command)?
-        .into_iter()
-        .chain(process::variables(variables))
-        .try_for_each(|it| merge.add(it))?;
+    let mut of_process = process::flags(given, &command)?;
+    of_process.extend(process::variables(variables));
+    merge.notices = values::strip_variables(&mut of_process);
+    of_process.into_iter().try_for_each(|found| merge.add(found))?;
     if let Some(path) =
         merge.values.get(FILE).and_then(|found| found.value.clone()).filter(|it| !it.is_empty())
     {

@@ -6,7 +6,7 @@ use std::os::unix::ffi::OsStrExt;
 use clap::Command;
 
 use super::{Found, SettingsError, Source, etcd};
-use crate::cli::client_variables;
+use crate::cli::connection;
 use crate::tools::supervisor::Event;
 
 /// Whether an argument names a flag. A negative number does not.
@@ -48,13 +48,19 @@ pub(super) fn variables(variables: Vec<(OsString, OsString)>) -> impl Iterator<I
     variables.into_iter().filter_map(|(variable, value)| {
         let place = variable.to_string_lossy().into_owned();
         let (source, name) = match place.split_once('_')? {
-            ("DKV", name) if place != Event::VARIABLE && !client_variables::contains(&place) => {
+            ("DKV", name) if place != Event::VARIABLE && !connection::variables::contains(&place) => {
                 (Source::DkvVariable, name)
             }
             ("ETCD", name) => (Source::EtcdVariable, name),
             _ => return None,
         };
         let setting = name.replace('_', "-").to_lowercase();
-        Some(Found { setting, value: Some(client_variables::trimmed(&value)?), place, source })
+        Some(Found { setting, value: Some(trimmed(&value)?), place, source })
     })
+}
+
+/// The value of a variable, unless it is empty. An environment file that was saved on Windows leaves a carriage return.
+fn trimmed(value: &OsStr) -> Option<OsString> {
+    let bytes = value.as_bytes().strip_suffix(b"\r").unwrap_or(value.as_bytes());
+    (!bytes.is_empty()).then(|| OsStr::from_bytes(bytes).to_owned())
 }

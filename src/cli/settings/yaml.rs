@@ -7,7 +7,8 @@ use yaml_rust2::parser::{Event, Parser};
 use yaml_rust2::scanner::TScalarStyle;
 
 use super::etcd;
-use super::file::{Entry, FILE_BYTES_MAX, Problem};
+use super::file::{Entry, Problem};
+use crate::cli::text_file::FILE_BYTES_MAX;
 
 /// The keys of etcd's file whose values are mappings.
 const SECTIONS: [&str; 4] =

@@ -14,7 +14,7 @@ use tonic::Code;
 use self::report::{Comparison, Report};
 use super::request::{RequestOptions, block_on};
 use super::{FAILED, cluster, fail, print, warn};
-use crate::client::{ClientError, Connection, Endpoints, Reachable, call, is_denied};
+use crate::client::{ClientError, Connection, Endpoints, Reachable, call, command_timeout, is_denied};
 use crate::node::durations::parse_duration;
 use crate::proto::dkv::{
     ComparePageRequest, ComparedPage, FinishRequest, TakeoverCheck, TakeoverSource, TakeoverStatus,
@@ -23,7 +23,9 @@ use crate::proto::method::takeover as method;
 use crate::takeover::Phase;
 
 /// How long a call may take, beside the time for which it holds writes. A member makes several calls to etcd for it.
-const CALL_TIMEOUT: Duration = Duration::from_secs(30);
+fn call_timeout() -> Duration {
+    command_timeout().unwrap_or(Duration::from_secs(30))
+}
 
 /// How long each member has to name its problems.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(6);
@@ -150,7 +152,7 @@ async fn check_members(Move { from, options }: &Move) -> Result<TakeoverCheck, E
     if !found.obstacles.is_empty() {
         return Ok(found);
     }
-    for (name, answer) in ask_each(&options.endpoints, method::CHECK, source, CALL_TIMEOUT / 3).await? {
+    for (name, answer) in ask_each(&options.endpoints, method::CHECK, source, call_timeout() / 3).await? {
         match answer {
             Ok(TakeoverCheck { obstacles, notes, .. }) => {
                 add_new(&mut found.obstacles, &name, obstacles);
@@ -269,7 +271,7 @@ async fn finish(options: &RequestOptions, hold: Duration) -> Outcome {
 async fn switch(members: &Endpoints, hold: Duration) -> Result<TakeoverStatus, Error> {
     let (_, connection) = Reachable::of(members).next().await?;
     let request = FinishRequest { timeout_millis: hold.as_millis() as u64 };
-    let answer = ask_over(members, connection, method::FINISH, request, CALL_TIMEOUT + hold).await;
+    let answer = ask_over(members, connection, method::FINISH, request, call_timeout() + hold).await;
     answer.map_err(|error| {
         let is_definite =
             error.status().is_some_and(|status| status.code() == Code::Aborted || is_denied(status));
@@ -292,7 +294,7 @@ async fn compare(members: &Endpoints) -> Result<Comparison, Error> {
     let mut failures = 0;
     let mut printed = Instant::now();
     loop {
-        let asked = ask_over(members, connection.clone(), method::COMPARE, request.clone(), CALL_TIMEOUT);
+        let asked = ask_over(members, connection.clone(), method::COMPARE, request.clone(), call_timeout());
         let page: ComparedPage = match asked.await {
             Ok(page) => page,
             Err(error) if failures + 1 == PAGE_ATTEMPTS => return Err(error),
@@ -323,7 +325,7 @@ where
     O: Message + Default + 'static,
 {
     let (_, connection) = Reachable::of(members).next().await?;
-    ask_over(members, connection, method, request, CALL_TIMEOUT).await
+    ask_over(members, connection, method, request, call_timeout()).await
 }
 
 async fn ask_over<I, O>(

@@ -16,7 +16,7 @@ use tonic::Status;
 
 use super::rounds::Spread;
 use super::{Error, SILENCE_MAX, dataset};
-use crate::client::{Connection, Endpoints, TIMEOUT, call};
+use crate::client::{Connection, Endpoints, call, request_timeout};
 use crate::cluster::random::Random;
 use crate::proto::counting::Skipped;
 use crate::proto::{
@@ -268,9 +268,12 @@ impl Clients {
         let mut unreachable = BTreeSet::new();
         for address in addresses.iter().cycle().take(load.connections.total(clients, addresses.len())) {
             let endpoint = members.endpoint(address)?;
-            match endpoint.tcp_nodelay(true).connect().await {
-                Ok(channel) => channels.push(members.login.over(address, channel)),
-                Err(_) => drop(unreachable.insert(address.clone())),
+            if unreachable.contains(address) {
+                continue;
+            }
+            match timeout(request_timeout(), endpoint.tcp_nodelay(true).connect()).await {
+                Ok(Ok(channel)) => channels.push(members.login.over(address, channel)),
+                Ok(Err(_)) | Err(_) => drop(unreachable.insert(address.clone())),
             }
         }
         let per_client = load.connections.per_client(addresses.len() - unreachable.len()).max(1);
@@ -282,9 +285,9 @@ impl Clients {
             eprintln!("dkv: {}; using the other endpoints", crate::tools::escape::line(error));
         }
         for channel in &channels {
-            timeout(TIMEOUT, channel.log_in())
+            timeout(request_timeout(), channel.log_in())
                 .await
-                .map_err(|_| Error::Timeout { what: "the login", timeout: TIMEOUT })??;
+                .map_err(|_| Error::Timeout { what: "the login", timeout: request_timeout() })??;
         }
         let mut channels = channels.iter().cycle().cloned();
         let client = |seed| Client::new(channels.by_ref().take(per_client).collect(), load, seed);

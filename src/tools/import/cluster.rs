@@ -9,7 +9,9 @@ use tonic::{Code, Status, Streaming};
 
 use super::batch::Content;
 use super::{Error, Progress, Report, Side};
-use crate::client::{ClientError, Endpoints, Failover, TIMEOUT, call, call_streaming, requiring_leader};
+use crate::client::{
+    ClientError, Endpoints, Failover, call, call_streaming, request_timeout, requiring_leader,
+};
 use crate::proto::watch_request::RequestUnion;
 use crate::proto::{
     Event, KeyValue, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest, LeaseLeasesResponse,
@@ -196,7 +198,8 @@ impl<'a> Cluster<'a> {
     ) -> Result<Vec<O>, ClientError> {
         let channel = self.failover.channel().await?;
         let calls = JoinSet::from_iter(requests.map(|request| call(channel.clone(), method, request)));
-        let answers = timeout(TIMEOUT, calls.join_all()).await.map_err(|_| self.failover.timed_out())?;
+        let answers =
+            timeout(request_timeout(), calls.join_all()).await.map_err(|_| self.failover.timed_out())?;
         let responses =
             answers.into_iter().collect::<Result<_, _>>().map_err(|status| self.members.failed(status))?;
         self.failover.succeeded();
@@ -221,7 +224,7 @@ impl<'a> Cluster<'a> {
         let request =
             requiring_leader(WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) });
         let call = call_streaming(self.failover.channel().await?, method::watch::WATCH, request);
-        let opened = timeout(TIMEOUT, call).await.map_err(|_| self.failover.timed_out())?;
+        let opened = timeout(request_timeout(), call).await.map_err(|_| self.failover.timed_out())?;
         opened.map_err(|status| self.members.failed(status))
     }
 

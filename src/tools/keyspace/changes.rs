@@ -8,7 +8,7 @@ use tokio_stream::StreamExt;
 use tonic::{Status, Streaming};
 
 use super::Keyspace;
-use crate::client::{ClientError, TIMEOUT, call_continued, requiring_leader};
+use crate::client::{ClientError, call_continued, request_timeout, requiring_leader};
 use crate::machine;
 use crate::proto::event::EventType;
 use crate::proto::watch_request::RequestUnion;
@@ -180,7 +180,7 @@ impl Keyspace<'_> {
             pinned(first, self.group),
             progress,
         );
-        let opened = timeout(TIMEOUT, call).await.map_err(|_| self.failover.timed_out())?;
+        let opened = timeout(request_timeout(), call).await.map_err(|_| self.failover.timed_out())?;
         opened.map_err(|status| self.members.failed(status))
     }
 }

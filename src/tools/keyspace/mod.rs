@@ -12,7 +12,7 @@ use tonic::{Code, Request};
 pub(crate) use self::changes::Change;
 pub(crate) use self::pager::Pager;
 use super::shards::{pinned, unless_unsharded};
-use crate::client::{ClientError, Endpoints, Failover, TIMEOUT, call};
+use crate::client::{ClientError, Endpoints, Failover, call, request_timeout};
 use crate::proto::{KeyValue, RangeRequest, RangeResponse, ResponseHeader, method};
 
 /// How long a call is repeated.
@@ -117,9 +117,11 @@ impl<'a> Keyspace<'a> {
         O: Message + Default + 'static,
     {
         let connection = self.failover.channel().await?.with_response_limit(RESPONSE_BYTES_MAX);
-        let answer =
-            timeout(TIMEOUT, call::<I, O>(connection, method, pinned(Request::new(request), self.group)))
-                .await;
+        let answer = timeout(
+            request_timeout(),
+            call::<I, O>(connection, method, pinned(Request::new(request), self.group)),
+        )
+        .await;
         let response =
             answer.map_err(|_| self.failover.timed_out())?.map_err(|status| self.members.failed(status))?;
         self.failover.succeeded();

@@ -87,6 +87,6 @@ fn the_member_list_marks_members_that_do_not_answer() {
     assert!(lists([true, true, false]), "a paused member still accepts connections");
     drop(c);
     let (succeeds, table) = a.run(&["member", "list"]);
-    let row = |id| table.lines().find(|row| row.starts_with(id)).expect("the table lists the member");
-    assert!(succeeds && row("3 ").ends_with("(does not answer)") && !row("1 ").contains("answer"), "{table}");
+    let row = |name| table.lines().find(|row| row.starts_with(name)).expect("the table lists the member");
+    assert!(succeeds && row("c ").ends_with("does not answer") && !row("a ").contains("answer"), "{table}");
 }

@@ -11,17 +11,17 @@ use std::{env, thread};
 use serde_json::Value;
 
 use super::member::SERVING;
-use super::programs::{program, program_that_ends_with_the_test, search_path};
+use super::programs::{hide_contexts, program, program_that_ends_with_the_test, search_path};
 use super::{Guard, Member, Scratch, eventually, free_address};
 
 /// The path of the binary under test.
 pub(crate) const DKV: &str = env!("CARGO_BIN_EXE_dkv");
 
-/// The command `dkv` with these arguments. It inherits the test's directory and environment.
+/// The command `dkv` with these arguments. It inherits the test's directory and environment, but no context.
 pub(crate) fn dkv(arguments: &[&str]) -> Command {
     // The `tidy` test recognizes the binary by this variable.
     let mut command = Command::new(env!("CARGO_BIN_EXE_dkv"));
-    command.args(arguments);
+    hide_contexts(command.args(arguments));
     command
 }
 

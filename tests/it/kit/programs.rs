@@ -89,8 +89,14 @@ pub(crate) fn has_all(names: &[&str]) -> bool {
 pub(crate) fn program(name: impl AsRef<OsStr>) -> Command {
     assert_asked(name.as_ref());
     let mut command = Command::new(name);
-    command.env("PATH", search_path());
+    hide_contexts(command.env("PATH", search_path()));
     command
+}
+
+/// Keeps the developer's contexts from `dkv`, even if a script starts it.
+pub(crate) fn hide_contexts(command: &mut Command) {
+    let empty = env::temp_dir().join("dkv-tests-config");
+    command.env("XDG_CONFIG_HOME", empty).env_remove("DKV_CONTEXT");
 }
 
 /// Like [`program`]. Where `setpriv` exists, the kernel kills the process when the thread that started it ends.
@@ -102,6 +108,7 @@ pub(crate) fn program_that_ends_with_the_test(name: impl AsRef<OsStr>) -> Comman
     assert_asked(name.as_ref());
     let mut command = Command::new("setpriv");
     command.args(["--pdeathsig", "KILL"]).arg(name).env("PATH", search_path());
+    hide_contexts(&mut command);
     command
 }
 

@@ -6,7 +6,7 @@ use super::{Node, dkv, words};
 use crate::kit::{Scratch, eventually, parse, run};
 
 #[test]
-fn get_reads_ranges_and_parts_of_keys() {
+fn get_and_del_take_ranges() {
     let scratch = Scratch::new("get-ranges");
     let node = Node::start(scratch.path(), "data", "", &[]);
     ["a 1", "b 2", "c 3"].into_iter().for_each(|pair| drop(node.dkv(&format!("put {pair}"))));
@@ -25,6 +25,8 @@ fn get_reads_ranges_and_parts_of_keys() {
     );
     node.refuses("get a z --prefix", "cannot be used with");
     node.refuses("get a --keys-only --print-value-only", "cannot be used with");
+    node.refuses("del a z --prefix", "cannot be used with");
+    assert_eq!([node.dkv("del a c"), node.dkv("del b --from-key")], ["2\n", "1\n"]);
 }
 
 #[test]
@@ -126,6 +128,7 @@ fn an_alarm_is_listed_until_its_cause_is_gone() {
     let value = "v".repeat(5000);
     assert!((0..20).any(|number| node.attempt(&format!("put k{number} {value}")).is_err()));
     assert_eq!(node.json("alarm list"), json!({ "alarms": [{ "member": "1", "alarm": "NOSPACE" }] }));
+    node.refuses("endpoint health", "is unhealthy: member 1 has the alarm NOSPACE");
     node.refuses("alarm disarm", "member 1 still has an alarm");
     let revision = node.json("del k --prefix")["revision"].clone();
     drop(node.attempt(&format!("compact {revision}")));

@@ -16,10 +16,11 @@ fn add_command(dkv: &Program, facts: &mut Facts, command: &str) {
     let usage = help.lines().find(|line| line.starts_with("Usage: ")).expect("the help has a usage line");
     let flags: Vec<_> = usage.split(' ').filter(|word| word.starts_with("--")).collect();
     let values = usage.split(' ').filter(|word| word.starts_with('<')).count();
-    facts.add(
-        &subject,
-        &format!("requires [{}] and {} arguments", flags.join(" "), values - values.min(flags.len())),
-    );
+    let required = values - values.min(flags.len());
+    // An argument may become optional, which breaks no invocation.
+    for count in required..=required.max(entries(&help, "Arguments:").len()) {
+        facts.add(&subject, &format!("requires [{}] and {count} arguments", flags.join(" ")));
+    }
 
     for (position, entry) in entries(&help, "Arguments:").iter().enumerate() {
         let is_repeated = entry.split(' ').next().is_some_and(|name| name.ends_with("..."));

@@ -2,6 +2,8 @@
 //!
 //! A member is identified by its name or, as in `etcdctl`, by its hexadecimal id.
 
+mod newcomer;
+
 use std::collections::BTreeSet;
 use std::io::{self, Write};
 use std::process::ExitCode;
@@ -12,6 +14,8 @@ use serde::Serialize;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+use self::newcomer::AddedMember;
+use super::member_table::{self, Column, name};
 use super::request::{leader_id, run};
 use crate::client::{ClientError, Endpoints, submit};
 use crate::embed::initial_cluster::{self, InitialClusterError};
@@ -19,8 +23,8 @@ use crate::node::{Address, Liveness};
 use crate::proto::dkv::Problems;
 use crate::proto::sentences::{STILL_LEAVING, removal_cancelled};
 use crate::proto::{
-    Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse, MemberRequest,
-    MemberUpdateRequest, MoveLeaderRequest, MoveLeaderResponse, StatusRequest, StatusResponse, method,
+    Member, MemberAddRequest, MemberAddResponse, MemberListResponse, MemberRequest, MemberUpdateRequest,
+    MoveLeaderRequest, MoveLeaderResponse, StatusRequest, StatusResponse, method,
 };
 use crate::tools::shards;
 use crate::tools::{escape, json};
@@ -38,7 +42,7 @@ pub(super) struct Arguments {
 enum Command {
     /// List the members with their roles, addresses and liveness, and mark those that do not answer
     List(Cluster),
-    /// Add a member and print the command that starts it; it becomes a voter once it has caught up
+    /// Add a member and print the settings that it needs; it becomes a voter once it has caught up
     Add(Add),
     /// Promote a learner to a voter
     Promote(One),
@@ -65,7 +69,7 @@ struct Add {
     name: String,
     /// Peer address of the new member, such as 10.0.0.4:2380
     address: String,
-    /// Client address for the printed `dkv serve` command [default: port 2379 of the same host, or the peer
+    /// Client address for the printed settings [default: port 2379 of the same host, or the peer
     /// port plus one if another member is on that host]
     #[arg(long, value_name = "ADDRESS")]
     clients: Option<String>,
@@ -131,7 +135,7 @@ enum MemberCommandError {
 #[serde(untagged)]
 enum OutputJson<'a> {
     List { leader: Option<String>, members: Vec<ListedJson<'a>>, confirmed: bool },
-    Add { member: MemberJson<'a>, start: String },
+    Add { member: MemberJson<'a>, start: String, config: String },
     Promote { promoted: String },
     Remove { removed: String },
     Update { updated: String, peer_url: String },
@@ -170,15 +174,6 @@ fn peer_url(address: &str, members: &[Member]) -> Result<String, MemberCommandEr
     Ok(if address.contains("://") { address.to_owned() } else { format!("{scheme}://{address}") })
 }
 
-/// What somebody must add to `dkv serve` where others speak TLS at these addresses.
-fn credentials<'a>(port: &str, mut urls: impl Iterator<Item = &'a String>) -> String {
-    if urls.any(|url| url.starts_with("https://")) {
-        format!(" --{port}cert-file FILE --{port}key-file FILE --{port}trusted-ca-file FILE")
-    } else {
-        String::new()
-    }
-}
-
 impl Cluster {
     /// All members, as a majority knows them.
     async fn members(&self) -> Result<Vec<Member>, ClientError> {
@@ -186,7 +181,7 @@ impl Cluster {
     }
 
     async fn list(&self, linearizable: bool) -> Result<MemberListResponse, ClientError> {
-        submit(&self.endpoints, method::cluster::MEMBER_LIST, MemberListRequest { linearizable }).await
+        super::cluster::list(&self.endpoints, linearizable).await
     }
 
     /// The ids of the members that answer. All their client URLs are tried at once, and so are the endpoints, which may
@@ -237,10 +232,6 @@ fn hex_id(member: &Member) -> String {
     format!("{:x}", member.id)
 }
 
-fn name(member: &Member) -> String {
-    if member.name.is_empty() { hex_id(member) } else { escape::line(&member.name) }
-}
-
 /// Lists the members, with what the asked member knows about each and whether each answers.
 async fn list(cluster: &Cluster) -> Result<Vec<u8>, MemberCommandError> {
     let status: Result<StatusResponse, _> =
@@ -275,7 +266,15 @@ async fn list(cluster: &Cluster) -> Result<Vec<u8>, MemberCommandError> {
     });
     let listed: Vec<_> = listed.collect();
 
-    let mut table = member_table(&members, &listed, leader);
+    let rows = members.iter().zip(&listed).map(|(member, listed)| {
+        let mut row = member_table::row(member, leader, states.get(&member.id));
+        row.insert(Column::Peers, member.peer_urls.join(","));
+        row.insert(Column::Clients, member.client_urls.join(","));
+        row.insert(Column::Liveness, listed.liveness.to_owned());
+        row.extend((!listed.answers).then(|| (Column::Problems, "does not answer".to_owned())));
+        row
+    });
+    let mut table = member_table::render(rows.collect());
     if !is_confirmed {
         let member = header.member_id;
         table.push_str(&format!(
@@ -286,96 +285,34 @@ async fn list(cluster: &Cluster) -> Result<Vec<u8>, MemberCommandError> {
     Ok(cluster.output(&object, table.trim_end()))
 }
 
-/// The table of `member list`. `listed` has an element for each of `members`.
-fn member_table(members: &[Member], listed: &[ListedJson<'_>], leader: u64) -> String {
-    let has_regions = listed.iter().any(|listed| listed.region.is_some());
-    let column = |region: &str| if has_regions { format!("{region:<10} ") } else { String::new() };
-    let mut table = format!(
-        "{:<16} {:<10} {:<8} {:<24} {:<24} {}liveness\n",
-        "id",
-        "name",
-        "role",
-        "peers",
-        "clients",
-        column("region")
-    );
-    for (member, listed) in members.iter().zip(listed) {
-        let id = hex_id(member);
-        let name = if member.name.is_empty() { "unstarted" } else { &member.name };
-        let role = match member {
-            member if member.id == leader => "leader",
-            _ if listed.spare => "spare",
-            member if member.is_learner => "learner",
-            _ => "voter",
-        };
-        let peers = member.peer_urls.join(",");
-        let clients = member.client_urls.join(",");
-        let region = column(listed.region.unwrap_or("-"));
-        // These texts come from the cluster, and may contain control characters.
-        let [name, peers, clients, region, liveness] =
-            [name, &peers, &clients, &region, listed.liveness].map(escape::line);
-        let remark = if listed.answers { "" } else { "  (does not answer)" };
-        table.push_str(&format!(
-            "{id:<16} {name:<10} {role:<8} {peers:<24} {clients:<24} {region}{liveness}{remark}\n"
-        ));
-    }
-    table
-}
-
 async fn add(Add { name, address, clients, learner, cluster }: &Add) -> Result<Vec<u8>, MemberCommandError> {
     initial_cluster::check_name(name)?;
     let running = cluster.members().await?;
     if running.iter().any(|member| member.name == *name) {
         return Err(MemberCommandError::NameTaken(name.clone()));
     }
-    let for_members = credentials("peer-", running.iter().flat_map(|member| &member.peer_urls));
-    let for_clients = credentials("", running.iter().flat_map(|member| &member.client_urls));
     let peer_url = peer_url(address, &running)?;
     // The default engine may not hold the data of a cluster on disk. etcd and release 0.1.0 lack the method.
     let problems = submit::<_, Problems>(&cluster.endpoints, method::diagnostics::PROBLEMS, ()).await;
     let engine = problems.unwrap_or_default().engine.filter(|engine| engine != "memory");
-    let engine = engine.map_or(String::new(), |engine| format!(" --engine {}", shell_word(&engine)));
     let request = MemberAddRequest { peer_urls: vec![peer_url.clone()], is_learner: *learner };
     let added: MemberAddResponse = submit(&cluster.endpoints, method::cluster::MEMBER_ADD, request).await?;
     let member = added.member.ok_or(MemberCommandError::IncompleteResponse)?;
-    let others = added.members.iter().filter(|other| other.id != member.id && !other.name.is_empty());
-    let places = others.flat_map(|other| other.peer_urls.iter().map(move |url| (&other.name, url)));
-    let places = places.chain([(name, &peer_url)]).map(|(name, url)| format!("{name}={}", Address::of(url)));
-    let places = shell_word(&places.collect::<Vec<_>>().join(","));
-    let clients = clients.clone().unwrap_or_else(|| beside(Address::of(&peer_url).as_str(), &running));
-    let clients = shell_word(&clients);
-    let start = format!(
-        "dkv serve --name {name} --data-dir {name}.dkv --initial-cluster-state existing --initial-cluster {places} \
-         --listen-client-urls {clients}{engine}{for_clients}{for_members}"
-    );
+    let others = Vec::from_iter(added.members.into_iter().filter(|other| other.id != member.id));
+    let newcomer =
+        AddedMember { name, peer_url: &peer_url, clients: clients.as_deref(), engine, others: &others };
     let then = if *learner {
         "It stays a learner until you run `dkv member promote`"
     } else {
         "It becomes a voter once it has caught up"
     };
-    let sentence = format!("Added {name} as member {:x}. {then}. Start it with:\n\n  {start}", member.id);
-    Ok(cluster.output(&OutputJson::Add { member: describe(&member), start }, &sentence))
-}
-
-/// Quotes an argument of a command that the operator will paste into a shell, if it needs quotes.
-fn shell_word(text: &str) -> String {
-    if text.chars().all(|character| character.is_alphanumeric() || "-_.,:=/[]%".contains(character)) {
-        return text.to_owned();
-    }
-    format!("'{}'", escape::line(text).replace('\'', r"'\''"))
-}
-
-/// Where clients find a member that the others find there: on the same machine, at the usual port unless another member is there,
-/// started or not.
-fn beside(address: &str, running: &[Member]) -> String {
-    let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
-    let usual = format!("{host}:2379");
-    let mut places = running.iter().flat_map(|member| member.client_urls.iter().chain(&member.peer_urls));
-    let is_taken = places.any(|url| Address::of(url).has_same_host(&Address::of(address)));
-    match port.parse::<u16>().ok().and_then(|port| port.checked_add(1)) {
-        Some(next) if is_taken => format!("{host}:{next}"),
-        _ => usual,
-    }
+    let text = format!("Added {name} as member {:x}. {then}.\n{}", member.id, newcomer.instructions());
+    let object = OutputJson::Add {
+        member: describe(&member),
+        start: newcomer.command(),
+        config: newcomer.config_file(),
+    };
+    Ok(cluster.output(&object, &text))
 }
 
 async fn promote(One { member, cluster }: &One) -> Result<Vec<u8>, MemberCommandError> {
