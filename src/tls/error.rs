@@ -50,9 +50,26 @@ pub enum CredentialsError {
     NoRevocationList(PathBuf),
 }
 
-/// A sentence to append to an error that an unsupported certificate or key has caused.
+/// A sentence to append to an error that a certificate or a key has caused.
 fn advice(error: &rustls::Error) -> String {
-    super::refusals::unsupported(error).map_or_else(String::new, |remedy| format!(". {remedy}"))
+    let remedy = super::refusals::unsupported(error).or_else(|| distrust(error));
+    remedy.map_or_else(String::new, |remedy| format!(". {remedy}"))
+}
+
+/// The cause if one end does not trust the other's CA. Two CAs with the same name show as a bad signature.
+fn distrust(error: &rustls::Error) -> Option<&'static str> {
+    match error {
+        rustls::Error::InvalidCertificate(
+            CertificateError::UnknownIssuer | CertificateError::BadSignature,
+        ) => Some(
+            "The remote certificate is from another CA than this end trusts: use the CA file of that cluster, and a \
+             certificate from that CA",
+        ),
+        rustls::Error::AlertReceived(AlertDescription::UnknownCA | AlertDescription::DecryptError) => Some(
+            "The local certificate is from another CA than the remote end trusts: issue it from the CA of that cluster",
+        ),
+        _ => None,
+    }
 }
 
 /// The messages of [`HandshakeError::PeerCertificateExpired`] and [`HandshakeError::OwnCertificateExpired`].

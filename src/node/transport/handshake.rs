@@ -60,6 +60,9 @@ pub(super) const VERDICT_HEADER_BYTES: usize = 5;
 /// No version will have a longer content.
 const CONTENT_BYTES_MAX: usize = 4096;
 
+/// No version will have more kinds of verdicts.
+const KINDS_MAX: u8 = 16;
+
 /// A verdict's text is cut to this length.
 const TEXT_BYTES_MAX: usize = 1000;
 
@@ -240,6 +243,12 @@ impl Verdict {
         bytes
     }
 
+    /// Whether a member may have sent this header. Other services answer with text, a TLS record or an HTTP/2 frame.
+    pub(super) fn is_header(header: &[u8; VERDICT_HEADER_BYTES]) -> bool {
+        // The settings of HTTP/2 would read as `Unavailable` with four bytes of text. No reason is that short.
+        header[0] < KINDS_MAX && !matches!(header, [0, 0, _, 4, 0])
+    }
+
     /// The length of the text that follows a header.
     pub(super) fn text_bytes(header: &[u8; VERDICT_HEADER_BYTES]) -> usize {
         usize::from(u16::from_le_bytes([header[3], header[4]]))
@@ -304,6 +313,7 @@ mod tests {
         {
             let bytes = verdict.to_bytes();
             let (header, text) = bytes.split_first_chunk().expect("it has a header");
+            assert!(Verdict::is_header(header));
             assert_eq!(Verdict::text_bytes(header), text.len());
             assert_eq!(Verdict::decode(header, text), verdict);
         }

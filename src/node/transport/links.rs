@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use nix::sys::socket::{setsockopt, sockopt};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpStream, lookup_host};
 use tokio::time::sleep;
 use tokio_rustls::rustls::pki_types::CertificateDer;
 
@@ -161,7 +161,9 @@ impl Links {
     }
 
     async fn connect_tcp(&self, address: &str) -> io::Result<Stream> {
-        let stream = TcpStream::connect(address).await?;
+        let unresolved = |error| io::Error::other(format!("cannot resolve the host name ({error})"));
+        let resolved = Vec::from_iter(lookup_host(address).await.map_err(unresolved)?);
+        let stream = TcpStream::connect(resolved.as_slice()).await?;
         stream.set_nodelay(true)?;
         set_keepalive(&stream)?;
         match &self.credentials {

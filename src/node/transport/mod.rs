@@ -4,8 +4,10 @@
 //! packets, because the replica depends on no single packet. [`Faulty`] does all of that on purpose.
 
 mod addresses;
+mod applications;
 pub(crate) mod calls;
 pub(crate) mod discovery;
+mod failures;
 mod faulty;
 mod frame;
 mod gossip;

@@ -18,10 +18,11 @@ use crate::host::{Input, Packet};
 use crate::machine::Level;
 use crate::node::client::Client;
 use crate::node::error::ServerError;
-use crate::node::membership::admission::{self, Command, OTHER_CLUSTER};
+use crate::node::membership::admission::{self, Command, OTHER_CLUSTER_CAUSES};
 use crate::node::membership::wait_for_removal;
 use crate::node::process::{Event, Process};
 use crate::node::transport::addresses::Addresses;
+use crate::node::transport::failures::{Outage, explain};
 use crate::node::transport::frame::{KEPT_BUFFER_BYTES, put_frame, put_position};
 use crate::node::transport::gossip::Outbox;
 use crate::node::transport::handshake::{
@@ -116,6 +117,9 @@ impl Dialer {
             send(stream, &self.hello(to, lane).await?.to_bytes()).await?;
             let mut header = [0; VERDICT_HEADER_BYTES];
             stream.read_exact(&mut header).await?;
+            if !Verdict::is_header(&header) {
+                return Err(io::ErrorKind::InvalidData.into());
+            }
             let mut text = vec![0; Verdict::text_bytes(&header)];
             stream.read_exact(&mut text).await?;
             let verdict = match Verdict::decode(&header, &text) {
@@ -243,7 +247,7 @@ impl Dialer {
         last_address: &mut Option<Address>,
     ) -> Option<(Link, u16)> {
         let mut backoff = BACKOFF_MIN;
-        let mut last_warning = String::new();
+        let mut outage = Outage::begin();
         let mut found_other_cluster = false;
         let mut addresses: Vec<Address> = last_address.take().into_iter().collect();
         while !self.is_withdrawn.load(Ordering::SeqCst) {
@@ -260,6 +264,9 @@ impl Dialer {
                         if found_other_cluster {
                             self.process.report(Event::OtherCluster(to, false));
                         }
+                        if outage.was_logged() {
+                            tracing::info!("connected to peer {address}");
+                        }
                         drop(self.admission.push(Command::HearAcceptance(to)));
                         self.process.metrics.note_connection(to, |history| history.is_up = true);
                         *last_address = Some(address);
@@ -270,7 +277,7 @@ impl Dialer {
                         if !std::mem::replace(&mut found_other_cluster, true) {
                             self.process.report(Event::OtherCluster(to, true));
                         }
-                        Some(OTHER_CLUSTER.to_owned())
+                        Some(OTHER_CLUSTER_CAUSES.to_owned())
                     }
                     Ok((_, verdict)) if is_unproven(&verdict) => {
                         refusal = Some(verdict);
@@ -280,15 +287,15 @@ impl Dialer {
                         self.process.report(Event::Stop(self.fatal(to, verdict).await?));
                         return None;
                     }
+                    // The data groups share the network with the meta group, which reports it for all of them.
+                    Err(error) if self.first.is_none() && outage.is_lasting() => Some(explain(&error)),
                     Err(error) => tls::explain(&error),
                 };
-                // Only one lane warns, and only when the reason changes.
-                if let Some(reason) = warning.filter(|reason| {
-                    ![last_warning.as_str(), ""].contains(&reason.as_str()) && lane == Lane::Control
-                }) {
-                    self.process
-                        .report(Event::Warning(format!("cannot connect to peer {address}: {reason}")));
-                    last_warning = reason;
+                // Only one lane warns.
+                if lane == Lane::Control
+                    && let Some(warning) = warning.and_then(|reason| outage.warning(&address, &reason))
+                {
+                    self.process.report(Event::Warning(warning));
                 }
             }
             self.process.metrics.note_connection(to, |history| {
