@@ -13,6 +13,7 @@ mod names;
 mod policy;
 pub(crate) mod refusals;
 pub(crate) mod suites;
+pub(crate) mod text;
 mod turns;
 mod verifier;
 

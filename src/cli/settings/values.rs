@@ -1,12 +1,13 @@
 //! Translates the numbers and durations that etcd accepts into those that dkv's flags accept.
 //!
 //! Another spelling changes silently. A value outside dkv's range becomes the nearest one inside, with a notice. A text
-//! that etcd refuses too stays as it is, so that the flag reports it.
+//! that etcd refuses too stays as it is, so that the flag reports it. Variables first lose what their file left on them.
 
 use std::ops::RangeInclusive;
+use std::path::Path;
 use std::time::Duration;
 
-use super::{Found, Source, etcd};
+use super::{Found, Source, etcd, items};
 use crate::api::RequestLimits;
 use crate::embed::config::api::KEEPALIVE_RANGE;
 use crate::embed::config::engine::size;
@@ -14,8 +15,39 @@ use crate::embed::config::history::PROGRESS_INTERVAL_MIN;
 use crate::embed::config::tls::VALIDITY_YEARS_MAX;
 use crate::kv::check::TXN_OPS_CEILING;
 use crate::node::durations::parse_duration;
+use crate::tls::text::bare;
 
 pub(super) const RETENTION: &str = "auto-compaction-retention";
+
+/// Removes the quotes, comments and spaces that a file of variables leaves in their values. Returns a notice for each.
+pub(super) fn strip_variables(settings: &mut Vec<Found>) -> Vec<String> {
+    let cluster =
+        settings.iter().filter(|found| found.setting == "initial-cluster").max_by_key(|found| found.source);
+    let cluster = cluster.map(Found::text).unwrap_or_default();
+    let names = Vec::from_iter(items(bare(&cluster)).filter_map(|member| member.split('=').next()));
+    let mut notices = Vec::new();
+    for found in settings.iter_mut().filter(|found| found.source != Source::Flag) {
+        let Some(text) = found.value.as_ref().and_then(|value| value.to_str()) else { continue };
+        let stripped = bare(text);
+        if stripped == text {
+            continue;
+        }
+        // Earlier releases took these literally. A member must keep its directory, its name and its cluster.
+        let may_be_in_use = match found.setting.as_str() {
+            "initial-cluster-token" => true,
+            "name" => !names.contains(&stripped),
+            _ => Path::new(text).exists(),
+        };
+        let effect = if may_be_in_use { "they count as part of it" } else { "ignoring them" };
+        notices.push(format!("{} has quotes, spaces or a comment around its value: {effect}", found.place));
+        if !may_be_in_use {
+            found.value = Some(stripped.into());
+        }
+    }
+    // An empty variable counts as unset.
+    settings.retain(|found| found.source == Source::Flag || !found.is(""));
+    notices
+}
 
 /// Rewrites the value of a flag that works. Returns a notice if its meaning has changed.
 pub(super) fn translate(found: &mut Found, is_duration: bool) -> Option<String> {

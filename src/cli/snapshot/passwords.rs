@@ -3,10 +3,12 @@
 //! No error quotes the password file. Any part of a malformed line may be a password.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::path::{Path, PathBuf};
-use std::{fs, io};
 
 use crate::auth::{Accounts, ROOT, Secret};
+use crate::cli::warn;
+use crate::tls::text;
 
 /// The default of etcd's `--bcrypt-cost`.
 const BCRYPT_COST: u32 = 10;
@@ -41,7 +43,7 @@ pub(super) struct PasswordFile {
 
 impl PasswordFile {
     pub(super) fn read(path: &Path) -> Result<PasswordFile, PasswordError> {
-        match fs::read_to_string(path) {
+        match text::read(path) {
             Ok(text) => Ok(PasswordFile { path: path.to_owned(), text }),
             Err(source) => Err(PasswordError::Unreadable { path: path.to_owned(), source }),
         }
@@ -69,7 +71,7 @@ impl PasswordFile {
     /// The line number and the password of each user that the file names.
     fn parse(&self, accounts: &Accounts) -> Result<BTreeMap<String, (usize, &str)>, PasswordError> {
         let mut passwords = BTreeMap::new();
-        let lines = (1..).zip(self.text.trim_start_matches('\u{feff}').lines());
+        let lines = (1..).zip(self.text.lines());
         for (line, text) in lines.filter(|(_, text)| !text.trim().is_empty()) {
             let invalid = |reason: String| Err(PasswordError::Line { path: self.path.clone(), line, reason });
             // Names and passwords may both contain colons, so the longest name decides.
@@ -89,8 +91,15 @@ impl PasswordFile {
                 return invalid(format!(
                     "the password of {name:?} must have 1 to {PASSWORD_BYTES_MAX} bytes"
                 ));
+            } else if password.contains(char::REPLACEMENT_CHARACTER) {
+                return invalid(format!("the password of {name:?} is not UTF-8: save the file as UTF-8"));
             } else if let Some((first, _)) = passwords.insert(name.clone(), (line, password)) {
                 return invalid(format!("line {first} has already set the password of {name:?}"));
+            }
+            if text::bare(password) != password {
+                warn(&format_args!(
+                    "line {line}: its quotes, spaces or comment are part of the password of {name:?}"
+                ));
             }
         }
         Ok(passwords)

@@ -237,17 +237,17 @@ fn keys_that_are_renewed_during_an_upload_are_used() {
 #[test]
 fn a_web_identity_gets_keys_and_every_upload_asks_for_encryption() {
     let scratch = Scratch::new("s3-identity");
-    fs::write(scratch.join("token"), "signed").expect("the directory is writable");
+    fs::write(scratch.join("token"), "\u{feff}signed \r\n").expect("the directory is writable");
     let store = Store::start(|_, _, _| None);
     let variables = [
         ("AWS_SHARED_CREDENTIALS_FILE", "missing"),
         ("AWS_WEB_IDENTITY_TOKEN_FILE", "token"),
         ("AWS_ROLE_ARN", "role"),
         ("AWS_SERVER_SIDE_ENCRYPTION", "aws:kms"),
-        ("AWS_SSE_KMS_KEY_ID", "alias"),
+        ("AWS_SSE_KMS_KEY_ID", "'alias' # ours\r"),
     ];
     store.keeps_the_first_upload(&scratch, &variables, 0.0);
-    assert!(store.heads("assume")[0].contains("WebIdentityToken=signed"));
+    assert!(store.heads("assume")[0].contains("WebIdentityToken=signed "));
     for part in ["Credential=assumed/", "encryption: aws:kms\r\n", "kms-key-id: alias\r\n"] {
         assert!(store.heads("begin").iter().all(|head| head.contains(part)), "{part}");
     }

@@ -1,8 +1,7 @@
 //! The keys for S3, from the variables and the file that Amazon's tools use.
 
 use std::env;
-use std::fs::File;
-use std::io::{self, Read};
+use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
@@ -10,14 +9,13 @@ use async_trait::async_trait;
 use object_store::CredentialProvider;
 use object_store::aws::AwsCredential;
 
-/// A longer file is the wrong file.
-const FILE_BYTES_MAX: u64 = 1 << 20;
+use crate::tls::text::{self, bare};
 
 /// The first of these variables that has a value.
 pub(super) fn variable(names: &[&str]) -> Option<String> {
     names
         .iter()
-        .filter_map(|name| Some(env::var(name).ok()?.trim().to_owned()))
+        .filter_map(|name| Some(bare(&env::var(name).ok()?).to_owned()))
         .find(|value| !value.is_empty())
 }
 
@@ -53,6 +51,12 @@ fn load() -> io::Result<AwsCredential> {
             "the access key id or the session token for S3 has a space or a special character",
         ));
     }
+    // Other stores than Amazon's allow any secret, so this refuses only what copying and pasting leaves behind.
+    if keys.secret_key.contains(['“', '”', '‘', '’', '\u{200b}', char::REPLACEMENT_CHARACTER]) {
+        return Err(io::Error::other(
+            "the secret access key for S3 has a typographic quote or an invisible character, or is not UTF-8",
+        ));
+    }
     Ok(keys)
 }
 
@@ -64,8 +68,7 @@ fn find() -> io::Result<AwsCredential> {
     let default = || env::home_dir().unwrap_or_default().join(".aws/credentials");
     let path = variable(&["AWS_SHARED_CREDENTIALS_FILE"]).map_or_else(default, PathBuf::from);
     let profile = variable(&["AWS_PROFILE"]).unwrap_or_else(|| "default".to_owned());
-    let text = File::open(&path).and_then(|file| io::read_to_string(file.take(FILE_BYTES_MAX)));
-    let found = text.and_then(|text| {
+    let found = text::read(&path).and_then(|text| {
         of(|name| setting(&text, &profile, name).map(str::to_owned)).ok_or_else(|| {
             io::Error::other(format!("[{profile}] lacks aws_access_key_id or aws_secret_access_key"))
         })
@@ -91,14 +94,11 @@ fn setting<'a>(text: &'a str, profile: &str, name: &str) -> Option<&'a str> {
     let section = |line: &'a str| Some(line.strip_prefix('[')?.split_once(']')?.0.trim());
     let lines = text.trim_start_matches('\u{feff}').split(['\n', '\r']).map(str::trim);
     let lines = lines.skip_while(|line| section(line) != Some(profile)).skip(1);
-    let mut pairs = lines.take_while(|line| section(line).is_none()).filter_map(|line| line.split_once('='));
+    let mut pairs =
+        lines.take_while(|line| section(line).is_none()).filter_map(|line| line.split_once(['=', ':']));
     let (_, value) = pairs.find(|(key, _)| key.trim().eq_ignore_ascii_case(name))?;
-    let value = value.trim();
-    let quoted =
-        ['"', '\''].into_iter().find_map(|quote| Some(value.strip_prefix(quote)?.split_once(quote)?.0));
-    let comment = [" #", " ;", "\t#", "\t;"].into_iter().filter_map(|start| value.find(start)).min();
-    let bare = value[..comment.unwrap_or(value.len())].trim_end();
-    Some(quoted.unwrap_or(bare)).filter(|value| !value.is_empty())
+    // A secret of another store than Amazon's may begin with the sign of a comment.
+    Some(bare(value.trim())).filter(|value| !value.is_empty())
 }
 
 #[cfg(test)]

@@ -27,9 +27,11 @@ use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_rustls::rustls::{ClientConfig, RootCertStore};
+use url::form_urlencoded;
 
 use crate::tls::Stream;
 use crate::tls::suites::provider;
+use crate::tls::text::bare;
 
 /// The most that one response may have.
 pub(super) const RESPONSE_BYTES_MAX: usize = 8 << 20;
@@ -153,6 +155,17 @@ fn lenient_list(body: &[u8]) -> Result<Vec<u8>, HttpError> {
     Ok(text.into())
 }
 
+/// `object_store` sends the file of a web identity as it is, with any line end. That request has no signature to break.
+fn with_bare_token(query: &str) -> String {
+    let parts = query.split('&').map(|part| match form_urlencoded::parse(part.as_bytes()).next() {
+        Some((name, token)) if name == "WebIdentityToken" => {
+            form_urlencoded::Serializer::new(String::new()).append_pair(&name, bare(&token)).finish()
+        }
+        _ => part.to_owned(),
+    });
+    Vec::from_iter(parts).join("&")
+}
+
 impl Transport {
     /// A transport for this URL. It trusts the CAs in `bundle`, or else those of the system.
     pub(super) fn new(url: &Uri, bundle: Option<&Path>) -> io::Result<Transport> {
@@ -204,7 +217,7 @@ impl Transport {
         request.headers_mut().entry(header::HOST).or_insert(host);
         let length = request.body().content_length().into();
         request.headers_mut().entry(header::CONTENT_LENGTH).or_insert(length);
-        let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();
+        let query = uri.query().map(|query| format!("?{}", with_bare_token(query))).unwrap_or_default();
         *request.uri_mut() = format!("{}{query}", uri.path()).parse().map_err(io::Error::other)?;
         let sent = Arc::clone(progress);
         let request = request.map(|body| {
