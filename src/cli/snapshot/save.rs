@@ -11,7 +11,7 @@ use tonic::Streaming;
 use super::error::{SILENCE_MAX, SnapshotError, io_error, require_local};
 use super::input::nearest_directory;
 use crate::cli::snapshot_file::{EtcdOptions, SnapshotFile, progress};
-use crate::client::{ClientError, Endpoints, Reachable, TIMEOUT, call, requiring_leader, stream};
+use crate::client::{ClientError, Endpoints, Reachable, call, request_timeout, requiring_leader, stream};
 use crate::kv::View;
 use crate::node::EngineOptions;
 use crate::node::disk::{create_for_owner, sync_parent};
@@ -87,7 +87,7 @@ async fn begin(members: &Endpoints) -> Result<(bool, Streaming<SnapshotResponse>
             request,
         );
         let is_current = matches!(timeout(CATCH_UP_TIMEOUT, read).await, Ok(Ok(_)));
-        match timeout(TIMEOUT, stream(channel)).await {
+        match timeout(request_timeout(), stream(channel)).await {
             Ok(answer) => return Ok((is_current, answer.map_err(ClientError::Rejected)?)),
             Err(_) => reachable.skip(address),
         }

@@ -122,8 +122,8 @@ fn check_replica(
         &replica.state
     else {
         if !replica.is_leaving {
-            let remedy = "Start the member, or read its log. If the member is lost, replace it with \
-                          `dkv member remove` and `dkv member add`";
+            let remedy = "Start the member, or read its log. If its data is lost, start it with --replace \
+                          and an empty data directory";
             find(
                 Problem::SilentReplica,
                 "the member does not answer, or does not run the replica".into(),
@@ -228,7 +228,7 @@ async fn hashes(report: &ClusterReport, hosts: &BTreeMap<u64, Host>) -> BTreeMap
                     hashes.extend(found.map(|found| ((group, member), found.hash)));
                 }
             };
-            drop(timeout(TIMEOUT, all).await);
+            drop(timeout(crate::client::command_timeout().unwrap_or(TIMEOUT), all).await);
             hashes
         });
     }

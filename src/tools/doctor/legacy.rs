@@ -1,9 +1,14 @@
-//! Reads the problems of etcd and of dkv 0.1.0, which lack `dkv.Diagnostics`.
+//! Reads the problems of dkv 0.1.0. Like etcd, it lacks `dkv.Diagnostics`.
 
 use crate::node::membership::admission::OTHER_CLUSTER;
 use crate::proto::StatusResponse;
 use crate::proto::dkv::{Problems, RefusalKind, RefusedPeer};
 use crate::proto::sentences::{NO_SPACE, read_refusal};
+
+/// Tells dkv 0.1.0 from etcd. It claims a version of etcd whose status does not have the quota yet.
+pub(super) fn is_first_release(status: &StatusResponse) -> bool {
+    status.version == "3.5.13" && status.db_size_quota != 0
+}
 
 /// Recovers the problems from the sentences of a status response.
 pub(super) fn parse_legacy_status(status: &StatusResponse) -> Problems {
@@ -33,6 +38,17 @@ mod tests {
         "member 1a may not take part: its directory is older",
         "member ffffffffffffffff may not take part: a member of another cluster is there; all that found one have the same names and the same token",
     ];
+
+    #[test]
+    fn no_version_of_etcd_is_taken_for_0_1_0() {
+        for (version, db_size_quota, expected) in
+            [("3.5.13", 1, true), ("3.5.13", 0, false), ("3.6.0", 1, false)]
+        {
+            let status =
+                StatusResponse { version: version.to_owned(), db_size_quota, ..StatusResponse::default() };
+            assert_eq!(is_first_release(&status), expected, "{status:?}");
+        }
+    }
 
     #[test]
     fn the_sentences_of_0_1_0_are_read_and_written() {

@@ -119,6 +119,10 @@ pub(crate) enum Problem {
     CriticalRegion,
     /// No changes arrive from a linked cluster.
     BrokenLink,
+    /// The server is etcd.
+    Etcd,
+    /// The server is etcd, and has an alarm or no leader.
+    FailingEtcd,
 }
 
 impl Problem {
@@ -132,7 +136,7 @@ impl Problem {
     pub(crate) fn is_warning(self) -> bool {
         use Problem::{CriticalRegion, MissingReplica, MixedReleases, NoSpare, OpenJoin, OpenPeerPort};
         matches!(self, NoSpare | OpenJoin | OpenPeerPort | CriticalRegion | MissingReplica | MixedReleases)
-            || matches!(self, Problem::SlowDisk | Problem::SlowLink | Problem::NoBackupTarget)
+            || matches!(self, Problem::SlowDisk | Problem::SlowLink | Problem::NoBackupTarget | Problem::Etcd)
     }
 }
 
@@ -174,6 +178,7 @@ impl fmt::Display for Problem {
             Problem::OpenPeerPort => "open peer port",
             Problem::CriticalRegion => "critical region",
             Problem::BrokenLink => "broken link",
+            Problem::Etcd | Problem::FailingEtcd => "not dkv",
         })
     }
 }

@@ -6,6 +6,7 @@ use std::fmt;
 use super::{Answer, Answers, DIVERGENCE_REMEDY, answer_at};
 use crate::client::{NO_LEADER, Unreachable};
 use crate::host::address::Address;
+use crate::node::membership::admission::OTHER_CLUSTER_CAUSES;
 use crate::node::storage::corruption::REPLACE;
 use crate::proto::Member;
 use crate::proto::dkv::{Problems, RefusalKind, RefusedPeer};
@@ -130,7 +131,7 @@ fn reported_problems(address: &str, problems: &Problems) -> Vec<Finding> {
     }
     for stall in &problems.stalls {
         let remedy = "Check this member's disk and the kernel log. The member resumes by itself when the disk does. \
-                          Otherwise replace the member";
+                          Otherwise start it on another disk, with --replace and an empty data directory";
         findings.push(Finding::new(address, Problem::StalledThread, stall.clone(), remedy));
     }
     for fault in &problems.snapshot_faults {
@@ -196,11 +197,11 @@ fn lag(
 
 /// The finding for a peer that a member refuses to talk to.
 fn refusal(peer: &RefusedPeer) -> Finding {
-    let (problem, remedy) = match peer.kind() {
-        RefusalKind::OtherCluster => (Problem::SeveralClusters, CHOOSE),
-        RefusalKind::NotAdmitted => (Problem::StaleMember, REPLACE),
+    let (problem, reason, remedy) = match peer.kind() {
+        RefusalKind::OtherCluster => (Problem::SeveralClusters, OTHER_CLUSTER_CAUSES, CHOOSE),
+        RefusalKind::NotAdmitted => (Problem::StaleMember, peer.message.as_str(), REPLACE),
     };
-    Finding::new(format_args!("member {:x}", peer.member_id), problem, &peer.message, remedy)
+    Finding::new(format_args!("member {:x}", peer.member_id), problem, reason, remedy)
 }
 
 /// The finding for a member that does not answer while the cluster has a leader.
@@ -214,7 +215,11 @@ fn silence(member: u64, reason: &SilentMember<'_>) -> Finding {
                      firewall, or restart it",
         )
     } else {
-        (Problem::SilentMember, "Start the member, or check that this machine can reach it")
+        (
+            Problem::SilentMember,
+            "Start the member, or check that this machine can reach it. If its data is lost, start it with \
+             --replace and an empty data directory",
+        )
     };
     Finding::new(format_args!("member {member:x}"), problem, reason.to_string(), remedy)
 }
@@ -385,6 +390,7 @@ mod tests {
             status,
             problems: Problems::default(),
             members: Vec::new(),
+            is_etcd: false,
             clock: None,
             hash: Some((hash, revision)),
         }

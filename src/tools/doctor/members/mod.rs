@@ -1,6 +1,7 @@
 //! Queries the running members of a cluster. [`diagnosis`] checks their answers against each other.
 
 mod diagnosis;
+mod etcd;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime};
@@ -13,7 +14,7 @@ use tonic::{Code, Status};
 use self::diagnosis::diagnose;
 use super::engines::MemberEngine;
 use super::groups::{self, Host};
-use super::legacy::parse_legacy_status;
+use super::legacy::{is_first_release, parse_legacy_status};
 use super::levels::LevelReport;
 use super::{Finding, regions, repair};
 use crate::client::{self, Endpoints, NO_LEADER, Unreachable, call, call_with_metadata, is_denied};
@@ -47,6 +48,7 @@ pub(super) const DIVERGENCE_REMEDY: &str = "Stop all writes. Back up each member
 struct Answer {
     status: StatusResponse,
     problems: Problems,
+    is_etcd: bool,
     /// All members, as it knows them.
     members: Vec<Member>,
     /// Its clock skew if that is significant, and whether its clock is ahead.
@@ -89,7 +91,12 @@ pub(super) async fn examine(members: &Endpoints, findings: &mut Vec<Finding>) ->
     let end = Instant::now() + SETTLE_TIMEOUT;
     let mut reached = BTreeMap::new();
     loop {
-        let answers = query_all(members).await;
+        let mut answers = query_all(members).await;
+        let of_etcd = etcd::extract(&mut answers);
+        if answers.is_empty() {
+            findings.extend(of_etcd);
+            return None;
+        }
         if reached.is_empty() {
             for answer in answers.values().flatten() {
                 let furthest = reached.entry(answer.cluster()).or_default();
@@ -100,6 +107,7 @@ pub(super) async fn examine(members: &Endpoints, findings: &mut Vec<Finding>) ->
         // Retry while a finding may be transient.
         if !is_transient || Instant::now() >= end {
             findings.extend(found);
+            findings.extend(of_etcd);
             let furthest =
                 answers.values().flatten().max_by_key(|answer| answer.status.raft_applied_index)?;
             let own = answers.values().flatten().filter(|answer| answer.cluster() == furthest.cluster());
@@ -186,9 +194,10 @@ async fn query_all(members: &Endpoints) -> Answers {
 }
 
 async fn query(address: &str, members: &Endpoints) -> Result<Answer, Unreachable> {
-    let endpoint = members.endpoint(address)?.connect_timeout(TIMEOUT);
+    let wait = client::command_timeout().unwrap_or(TIMEOUT);
+    let endpoint = members.endpoint(address)?.connect_timeout(wait);
     let silent = |_: Elapsed| Unreachable::Timeout;
-    let channel = timeout(TIMEOUT, endpoint.connect()).await.map_err(silent)??;
+    let channel = timeout(wait, endpoint.connect()).await.map_err(silent)??;
     let channel = members.login.over(address, channel);
     // A server listens, but it uses another protocol or rejects this client.
     let refused = |status: Status| {
@@ -200,30 +209,33 @@ async fn query(address: &str, members: &Endpoints) -> Result<Answer, Unreachable
         }
         Unreachable::Closed { may_need_certificate: members.credentials.may_need_certificate() }
     };
-    timeout(client::TIMEOUT, channel.log_in()).await.map_err(silent)?.map_err(refused)?;
+    timeout(client::request_timeout(), channel.log_in()).await.map_err(silent)?.map_err(refused)?;
     let before = SystemTime::now();
     let method = method::maintenance::STATUS;
     let status = call_with_metadata::<_, StatusResponse>(channel.clone(), method, StatusRequest {});
-    let status = timeout(TIMEOUT, status).await.map_err(silent)?.map_err(refused)?;
+    let status = timeout(wait, status).await.map_err(silent)?.map_err(refused)?;
     let date =
         status.metadata().get("date").and_then(|date| httpdate::parse_http_date(date.to_str().ok()?).ok());
     let clock = date.and_then(|date| clocks_apart(before, date, SystemTime::now()));
     let status = status.into_inner();
     let problems = call(channel.clone(), method::diagnostics::PROBLEMS, ());
-    let problems = match timeout(TIMEOUT, problems).await.map_err(silent)? {
-        Err(error) if error.code() == Code::Unimplemented => parse_legacy_status(&status),
-        problems => problems.map_err(refused)?,
+    let (problems, is_etcd) = match timeout(wait, problems).await.map_err(silent)? {
+        Err(error) if error.code() == Code::Unimplemented => {
+            (parse_legacy_status(&status), !is_first_release(&status))
+        }
+        problems => (problems.map_err(refused)?, false),
     };
     let request = MemberListRequest { linearizable: false };
     let list = call(channel.clone(), method::cluster::MEMBER_LIST, request);
-    let list: MemberListResponse = timeout(TIMEOUT, list).await.map_err(silent)?.map_err(refused)?;
-    let mut answer = Answer { status, problems, members: list.members, clock, hash: None };
+    let list: MemberListResponse = timeout(wait, list).await.map_err(silent)?.map_err(refused)?;
+    let mut answer = Answer { status, problems, is_etcd, members: list.members, clock, hash: None };
     // The member would go on reading its store after the timeout. The meta group has no keys.
-    if !answer.problems.is_sharded
+    if !is_etcd
+        && !answer.problems.is_sharded
         && !is_too_large_to_hash(answer.engine().is_on_disk(), answer.status.db_size_in_use.unsigned_abs())
     {
         let hash = call(channel, method::maintenance::HASH_KV, HashKvRequest::default());
-        let hash = timeout(TIMEOUT, hash).await.ok().and_then(Result::ok);
+        let hash = timeout(wait, hash).await.ok().and_then(Result::ok);
         answer.hash = hash.map(|found: HashKvResponse| (found.hash, found.hash_revision));
     }
     Ok(answer)
