@@ -7,14 +7,17 @@ use std::process::ExitCode;
 use clap::builder::{PathBufValueParser, TypedValueParser};
 
 use super::revision_bump::{BumpError, RevisionBump};
+use super::snapshot::start;
 use super::{FAILED, USAGE, fail, print};
 use crate::embed::initial_cluster::{self, InitialClusterError};
 use crate::embed::recover::{
     RecoverError, archive_and_replace, new_identity, random_token, unusable, warning,
 };
+use crate::kv::View;
 use crate::node::EngineKind;
 use crate::node::disk::Directory;
 use crate::node::etcd::layout::existing_directory;
+use crate::node::metadata::Metadata;
 use crate::node::storage::bootstrap::{finish, foreign_file, read_survivor};
 use crate::node::storage::engine::start::record_engine;
 use crate::tools::inspect;
@@ -123,14 +126,21 @@ fn recover(arguments: &Arguments) -> Result<(), CommandError> {
         }
     }
     let kept = archive_and_replace(&disk, path, identity, &state)?;
+    let own = remains.state.members().get(remains.identity.member).and_then(|note| Metadata::of(note).ok());
+    let uses_tls =
+        own.as_ref().is_some_and(|own| own.peer_urls.iter().any(|url| url.starts_with("https://")));
+    // Without --name, the member's settings stay as they are. The new cluster takes the name from its first start.
+    let old_name = own.as_ref().map(|own| &own.name).filter(|old| name == "default" && !old.is_empty());
     // The old store must be closed before another gets its name.
     drop((state, remains));
     record_engine(disk, kind)?;
-    let place = path.display();
+    let open =
+        if uses_tls { "" } else { " Without peer certificates, they need `dkv config set open-join on`." };
+    let start = start::instructions(old_name.unwrap_or(name), path, &engine, uses_tls);
     let kept = kept.display();
     print(&format!(
-        "\nDone. The old data directory is preserved in {kept}. Start the new cluster with:\n  dkv serve \
-         --name {name} --data-dir {place}{engine} --initial-cluster {name}=ADDRESS --initial-cluster-token {token}\n"
+        "\nDone. The old data directory is preserved in {kept}.\n{start}Then start each other member with --replace and an \
+         empty data directory, one at a time.{open}\n"
     ))?;
     Ok(())
 }

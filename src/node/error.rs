@@ -29,8 +29,8 @@ pub enum ServerError {
     /// A peer refuses this member's data directory as stale.
     #[error(
         "member {peer:x} refused this member: {reason}. This member may have lost votes or acknowledged \
-         entries. Restore the data directory that it last ran with. If that directory is gone, remove the \
-         member from the cluster and add a new one with an empty data directory"
+         entries. Restore the data directory that it last ran with. If that directory is gone, start the \
+         member with --replace and an empty data directory"
     )]
     Refused {
         /// The peer.

@@ -58,6 +58,8 @@ pub struct Server<R = Raft> {
     withdrawals: Sender<Responder<()>>,
     /// How long a removed member keeps running, so that waiting clients get their replies.
     linger: Duration,
+    /// The feature level at which an earlier run has left entries in the directory.
+    earlier_level: Option<FeatureLevel>,
 }
 
 /// Starts the task of an event loop. Dropping the set stops it.
@@ -129,7 +131,9 @@ impl<R: Rules> Server<R> {
         }
         let (wal, durable) = group::open_log(&directory, settings, found.is_none())?;
         let position = LogPosition::by(&durable);
+        let stored_level = found.as_ref().map(|found| found.level);
         let (files, incarnation) = AdmissionFiles::begin(&watched, identity, found, random)?;
+        let earlier_level = stored_level.filter(|_| incarnation.generation > 1 && position.last.0 > 0);
         let restored = Restored::<D, R>::new(directory, wal, durable, settings, extras).await?;
         let peers = peer_addresses(restored.node(), restored.roster(), settings, extras)?;
 
@@ -174,6 +178,7 @@ impl<R: Rules> Server<R> {
             guard,
             withdrawals,
             linger: settings.pace.election,
+            earlier_level,
         })
     }
 
@@ -196,7 +201,8 @@ impl<R: Rules> Server<R> {
         log: impl Fn(Level, &str),
         shutdown: impl Future<Output = ()>,
     ) -> Result<(), ServerError> {
-        let Server { client, group, spawn, mut events, admission, guard, withdrawals, linger } = self;
+        let Server { client, group, spawn, mut events, admission, guard, withdrawals, linger, earlier_level } =
+            self;
         let (mut task, driver) = match spawn {
             Some(spawn) => (spawn(group), None),
             None => (JoinSet::new(), Some(group)),
@@ -224,7 +230,7 @@ impl<R: Rules> Server<R> {
             never = warnings::log_slowness(&client, &log) => never,
             never = event_log::watch(&client, &log) => never,
             never = guard.run(client.poll_interval(CHECK_INTERVAL)) => never,
-            never = follow_level(&client, &admission, &log) => never,
+            never = follow_level(&client, earlier_level, &admission, &log) => never,
             never = client.keep_catching_up() => never,
             never = save_positions(&admission) => never,
             () = wait_for_removal(&client.published.roster, client.raft_status().id) => {
@@ -299,7 +305,12 @@ async fn handle_events(
 
 /// Marks the data directory whenever the level rises, and logs it. A sharded cluster begins at level 2, and its data
 /// groups follow the meta group.
-async fn follow_level<N>(client: &Client, admission: &Sender<Command>, log: &impl Fn(Level, &str)) -> N {
+async fn follow_level<N>(
+    client: &Client,
+    earlier_level: Option<FeatureLevel>,
+    admission: &Sender<Command>,
+    log: &impl Fn(Level, &str),
+) -> N {
     let at_start = client.level();
     let mut awaited = Some(FeatureLevel::HISTORY);
     while let Some(next) = awaited
@@ -314,13 +325,15 @@ async fn follow_level<N>(client: &Client, admission: &Sender<Command>, log: &imp
             );
         } else if level > at_start && !client.config.is_sharded {
             let news = match level {
-                FeatureLevel::HISTORY => "history, watches and leases are on",
+                FeatureLevel::HISTORY => ": history, watches and leases are on",
+                // A new member has no release to return to, and a restart only replays the rise.
+                _ if earlier_level.is_none_or(|earlier| earlier >= level) => "",
                 FeatureLevel::QUEUES => {
-                    "stores on disk keep large values apart, and no member can roll back to release 0.1.1"
+                    ": stores on disk keep large values apart, and no member can roll back to release 0.1.1"
                 }
-                _ => "no member can roll back to release 0.1.2 or an earlier one",
+                _ => ": no member can roll back to release 0.1.2 or an earlier one",
             };
-            log(Level::INFO, &format!("the cluster is at feature level {level}: {news}"));
+            log(Level::INFO, &format!("the cluster is at feature level {level}{news}"));
         }
     }
     pending().await

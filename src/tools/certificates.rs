@@ -70,7 +70,8 @@ fn port_flags(port: &str, directory: &Path, name: &str) -> Vec<String> {
 
 /// The flags with which `dkv` and `etcdctl` use the client certificate.
 pub(crate) fn of_clients(directory: &Path) -> String {
-    let [authority, certificate, key] = client_files(directory).map(|file| file.display().to_string());
+    let [authority, certificate, key] =
+        client_files(directory).map(|file| super::escape::shell_word(file.display()));
     format!("--cacert {authority} --cert {certificate} --key {key}")
 }
 

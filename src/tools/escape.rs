@@ -26,6 +26,16 @@ pub(crate) fn lines(text: &[u8]) -> String {
     all_but(&['\n', '\t'], text)
 }
 
+/// Makes text one word of a printed command.
+pub(crate) fn shell_word(text: impl Display) -> String {
+    let text = line(text);
+    let is_plain = |character: char| character.is_alphanumeric() || "-_.,:=/%".contains(character);
+    if !text.is_empty() && text.chars().all(is_plain) {
+        return text;
+    }
+    format!("'{}'", text.replace('\'', r"'\''"))
+}
+
 fn all_but(kept: &[char], text: &[u8]) -> String {
     let mut escaped = String::with_capacity(text.len());
     for chunk in text.utf8_chunks() {

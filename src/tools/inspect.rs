@@ -27,8 +27,8 @@ use crate::raft::{Bytes, Durable, EntryId, Index};
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The remedy for a store that is damaged or missing.
-const REPLACE_STORE: &str = "Remove this member from the cluster and add a new one with an empty data directory. If no \
-     other member is left, restore a backup";
+const REPLACE_STORE: &str = "Start this member with --replace and an empty data directory. If no other member is \
+     left, restore a backup";
 
 /// The remedy for a damaged store if the log names no checkpoint.
 const REBUILD_STORE: &str =

@@ -84,7 +84,7 @@ fn the_member_that_differs_raises_the_alarm_and_stops_serving() {
     dkv.await_log("c", "alarm CORRUPT");
     for line in ["get key --serializable", "put key other", "snapshot save backup"] {
         let error = failure(&dkv, &c, line);
-        assert!(error.contains("corrupt cluster") && error.contains("dkv member remove"), "{error}");
+        assert!(error.contains("corrupt cluster") && error.contains("start it with --replace"), "{error}");
     }
     assert!(page(&c, "/health").contains("ALARM CORRUPT"));
     assert!(page(&c, "/readyz").contains("[-]data_corruption"));

@@ -10,6 +10,7 @@ mod passwords;
 mod restore;
 mod rewind;
 mod save;
+pub(super) mod start;
 mod verify;
 
 use std::ffi::OsString;

@@ -8,6 +8,7 @@ use sha2::{Digest, Sha256};
 use super::error::{SnapshotError, io_error};
 use super::input::{Input, describe_accounts, describe_size, is_sharded, nearest_directory};
 use super::rewind::{Rewound, rewind};
+use super::start;
 use crate::auth::{ACCOUNTS_BYTES_MAX, Accounts};
 use crate::cli::revision_bump::RevisionBump;
 use crate::cli::snapshot_file::{SnapshotFile, progress};
@@ -167,7 +168,7 @@ pub(super) fn restore(arguments: &Restore) -> Result<String, SnapshotError> {
         None => file.rewrite(&store, report, put),
     })?;
     StoredPeers::restored(identity, &members).write(&directory).map_err(io_error(&directory))?;
-    Ok(next_steps(arguments, initial_cluster, &directory, revision, &notes))
+    Ok(next_steps(arguments, speak_tls, &directory, revision, &notes))
 }
 
 /// Refuses the id of the backed-up cluster, which the same names and token would give.
@@ -232,20 +233,19 @@ fn with_accounts(layout: Option<Layout>, store: &Summary) -> Result<Option<Layou
 /// Says what was restored, and how to start the member.
 fn next_steps(
     arguments: &Restore,
-    initial_cluster: &[String],
+    uses_tls: bool,
     directory: &Path,
     revision: Revision,
     notes: &str,
 ) -> String {
-    let Restore { name, initial_cluster_token: token, shards, .. } = arguments;
+    let Restore { name, shards, .. } = arguments;
     let place = directory.display();
     let revision = revision.0;
     let groups = shards.map(|count| format!(" with {count} shards")).unwrap_or_default();
     format!(
         "Restored member {name} of a new cluster{groups} into {place}, at revision {revision}.\n{notes}Restore the other \
-         members, if any. Then start this one, adding your --listen-client-urls and TLS flags:\n  dkv serve --name {name} --data-dir {place} \
-         --initial-cluster {} --initial-cluster-token {token}\n",
-        initial_cluster.join(",")
+         members, if any, from the same backup with the same options.\n{}",
+        start::instructions(name, directory, "", uses_tls)
     )
 }
 

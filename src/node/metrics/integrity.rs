@@ -7,8 +7,7 @@ use crate::kv::Revision;
 use crate::shard::GroupId;
 
 /// What the operator does about the alarm.
-pub(crate) const REMEDY: &str = "Remove the member with `dkv member remove`, move its data directory away, and add it \
-                                 again with `dkv member add`";
+pub(crate) const REMEDY: &str = "Stop the member, move its data directory away, and start it with --replace";
 
 /// The alarm `CORRUPT`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

@@ -6,16 +6,16 @@ use std::io;
 use nix::errno::Errno;
 
 /// The remedy for a member that may have forgotten a promise.
-pub const REPLACE: &str = "This member may have lost votes or acknowledged entries: remove it from the cluster and add a new \
-     member with an empty data directory";
+pub const REPLACE: &str = "This member may have lost votes or acknowledged entries: \
+     start it with --replace and an empty data directory";
 
 /// The remedy for a log that has lost its end.
-pub(crate) const GO_ON_WITHOUT: &str = "This member has lost entries: remove it from the cluster and add a new member with an empty data \
-     directory. If no other member is left, `dkv recover` starts a new cluster from the remaining data";
+pub(crate) const GO_ON_WITHOUT: &str = "This member has lost entries: start it with --replace and an empty data directory. \
+     If no other member is left, `dkv recover` starts a new cluster from the remaining data";
 
 /// The remedy for a file whose content exists nowhere else in the directory.
-pub(crate) const PUT_BACK: &str = "Restore a copy of the file, or remove this member from the cluster and add a new member with an \
-     empty data directory";
+pub(crate) const PUT_BACK: &str =
+    "Restore a copy of the file, or start this member with --replace and an empty data directory";
 
 /// The remedy for a file of a later version.
 pub(crate) const USE_ITS_VERSION: &str = "Use the version of dkv that wrote it, or a later one";

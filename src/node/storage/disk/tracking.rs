@@ -89,8 +89,9 @@ impl From<io::Error> for Change {
 
 impl Change {
     fn of(self, path: &Path) -> io::Error {
-        let remedy = system_remedy(&self.to_string())
-            .unwrap_or("Put it back unchanged, or remove this member from the cluster and add a new one");
+        let remedy = system_remedy(&self.to_string()).unwrap_or(
+            "Put it back unchanged, or start this member with --replace and an empty data directory",
+        );
         io::Error::other(format!(
             "{} {self} while it was in use, so new writes would not survive a restart. {remedy}",
             path.display()

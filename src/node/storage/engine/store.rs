@@ -20,8 +20,8 @@ use crate::node::storage::preallocator::FULL_DISK_PAUSE;
 use crate::raft::Bytes;
 
 /// The remedy for a damaged store.
-pub(super) const REMEDY: &str = "Remove this member from the cluster and add a new one with an empty data directory. If no \
-     other member is left, restore a backup";
+pub(super) const REMEDY: &str = "Start this member with --replace and an empty data directory. If no other member is \
+     left, restore a backup";
 
 /// Sets a row, or removes it.
 pub(crate) type Write = (Vec<u8>, Option<IndexRow>);
