@@ -45,6 +45,9 @@ pub(super) struct Arguments {
     /// directory
     #[arg(long)]
     tls: bool,
+    /// Replace the members whose data directories are gone; a majority must be left
+    #[arg(long)]
+    replace: bool,
     /// Record each member's consensus inputs in this directory, for `dkv replay`
     #[arg(long, value_name = "DIRECTORY")]
     record: Option<PathBuf>,
@@ -78,6 +81,7 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
         first_port: arguments.ports,
         engines: Engines { kinds: arguments.engine.clone(), cache_bytes: arguments.cache_bytes },
         tls: arguments.tls,
+        replace: arguments.replace,
         login: arguments.login.clone(),
         record: arguments.record.clone(),
         demo_port: arguments.demo.then(|| arguments.demo_port.unwrap_or(0)),

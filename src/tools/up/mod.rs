@@ -6,6 +6,7 @@
 
 mod bootstrap;
 mod demo;
+mod readiness;
 pub(crate) mod regions;
 mod spares;
 
@@ -17,7 +18,7 @@ use std::{env, fs, io, thread};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use self::bootstrap::{ClusterFile, NAMES_MAX};
 pub(crate) use self::bootstrap::{NODES_MAX, kept_in};
@@ -28,11 +29,10 @@ pub(crate) use super::supervisor::restart::Change;
 use super::supervisor::restart::{Desired, keep_running};
 use super::supervisor::{self, Engines, MemberFlags, Process, WrongEngineCount};
 use super::{certificates, inspect, mesh};
-use crate::client::{ClientTls, Endpoints, Login, submit};
+use crate::client::{ClientTls, Endpoints, Login};
 use crate::node::EngineKind;
 use crate::node::disk::Directory;
 use crate::node::quota;
-use crate::proto::{RangeRequest, RangeResponse, method};
 use crate::shard::ChangeError;
 
 /// etcd's default client port.
@@ -45,9 +45,6 @@ const PORTS_POLL: Duration = Duration::from_millis(20);
 /// If no further member starts within this time, the members that serve are announced without it. A start has no
 /// time limit, because a conversion takes as long as the data demands.
 const ANNOUNCE_DELAY: Duration = Duration::from_secs(5);
-
-/// The pause between two attempts to read from the data groups of a sharded cluster.
-const GROUPS_POLL: Duration = Duration::from_millis(50);
 
 /// The environment variables of two `dkv serve` settings. The user's own values take precedence.
 const QUOTA: &str = "DKV_QUOTA_BACKEND_BYTES";
@@ -68,6 +65,8 @@ pub(crate) struct Options {
     pub(crate) first_port: Option<u16>,
     pub(crate) engines: Engines,
     pub(crate) tls: bool,
+    /// Whether a member whose directory is gone replaces itself.
+    pub(crate) replace: bool,
     /// The user that manages spares, links regions and writes for the demo page.
     pub(crate) login: Login,
     /// The directory for the members' recordings.
@@ -305,6 +304,9 @@ impl<'a> Cluster<'a> {
         command.args(["--initial-cluster-token", &settings.token]);
         let state = if is_spare { "existing" } else { settings.initial_cluster_state(flags.data_dir) };
         command.args(["--initial-cluster-state", state]).args(is_spare.then_some("--spare"));
+        if self.options.replace && state == "existing" && self.slots[number].stage() == Stage::Joined {
+            command.arg("--replace");
+        }
         if settings.quic {
             command.args(["--peer-transport", "quic"]);
         }
@@ -358,6 +360,7 @@ impl<'a> Cluster<'a> {
             client: self.client(Vec::new()),
             peers_use_tls: self.file.settings().peers_use_tls(),
             proxy,
+            replaces_in: self.options.replace.then(|| self.data.to_owned()),
             changes: sender,
         };
         tokio::select! {
@@ -376,7 +379,7 @@ impl<'a> Cluster<'a> {
     }
 
     /// Passes on the members' changes until no member is left. Announces the cluster when every member serves or is
-    /// given up, or when the rest take longer than [`ANNOUNCE_DELAY`].
+    /// given up, or when the rest take longer than [`ANNOUNCE_DELAY`], but not before it has a leader.
     async fn report(
         &mut self,
         mut changes: mpsc::UnboundedReceiver<(String, Change)>,
@@ -434,11 +437,9 @@ impl<'a> Cluster<'a> {
             };
             deadline = Instant::now() + ANNOUNCE_DELAY;
             if is_due && serving.len() > announced {
-                if self.file.settings().shards.is_some() && !self.groups_serve(&serving).await {
-                    notify(Notice::StillStarting {
-                        names: vec!["the data groups"],
-                        elapsed: begun.elapsed(),
-                    });
+                if !self.are_ready(&(&serving & &supervised)).await {
+                    let awaited = self.file.settings().shards.map_or("a leader", |_| "the data groups");
+                    notify(Notice::StillStarting { names: vec![awaited], elapsed: begun.elapsed() });
                     deadline = Instant::now();
                     continue;
                 }
@@ -460,20 +461,12 @@ impl<'a> Cluster<'a> {
         saved.unwrap_or_else(|error| notify(Notice::NotSaved(error)));
     }
 
-    /// Waits up to [`ANNOUNCE_DELAY`] until each of these members can read from all data groups, or denies the read.
-    async fn groups_serve(&self, serving: &BTreeSet<String>) -> bool {
-        // A range without a tag goes to every group.
-        let range =
-            RangeRequest { key: vec![0], range_end: vec![0, 0], count_only: true, ..RangeRequest::default() };
+    /// Waits up to [`ANNOUNCE_DELAY`] until each of these members answers without delay.
+    async fn are_ready(&self, names: &BTreeSet<String>) -> bool {
+        let is_sharded = self.file.settings().shards.is_some();
         let all = async {
-            for member in self.members().filter(|member| serving.contains(&member.name)) {
-                let member = self.client(vec![member.client_address()]);
-                while submit::<_, RangeResponse>(&member, method::kv::RANGE, range.clone())
-                    .await
-                    .is_err_and(|error| !error.is_denied() && !error.says("too many requests"))
-                {
-                    sleep(GROUPS_POLL).await;
-                }
+            for member in self.members().filter(|member| names.contains(&member.name)) {
+                readiness::wait_for(&self.client(vec![member.client_address()]), is_sharded).await;
             }
         };
         timeout(ANNOUNCE_DELAY, all).await.is_ok()

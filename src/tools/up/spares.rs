@@ -4,6 +4,7 @@
 //! replacement itself is the leader's work.
 
 use std::convert::Infallible;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,6 +12,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep};
 
 use super::Change;
+use super::bootstrap::holds_member;
 use crate::client::{ClientError, Endpoints, submit};
 use crate::node::Address;
 use crate::proto::dkv::{NamedValue, SetResponse};
@@ -90,6 +92,8 @@ pub(super) struct Keeper {
     pub(super) peers_use_tls: bool,
     /// The demo's proxy, which must know a spare's id before the spare connects.
     pub(super) proxy: Option<Arc<Proxy>>,
+    /// With `--replace`, where the members have their directories.
+    pub(super) replaces_in: Option<PathBuf>,
     pub(super) changes: mpsc::UnboundedSender<(String, Change)>,
 }
 
@@ -124,12 +128,17 @@ impl Keeper {
         drop(self.changes.send((slot.ports.name.clone(), change)));
     }
 
+    fn is_being_replaced(&self, slot: &Slot) -> bool {
+        self.replaces_in.as_ref().is_some_and(|data| !holds_member(&data.join(&slot.ports.name)))
+    }
+
     async fn reconcile(&self) -> Result<(), ClientError> {
         let request = MemberListRequest { linearizable: true };
         let list: MemberListResponse = submit(&self.client, method::cluster::MEMBER_LIST, request).await?;
         for (number, slot) in self.slots.iter().enumerate() {
             match (slot.stage(), slot.find_in(&list.members)) {
-                (Stage::Joined, None) => {
+                // A member that replaces itself is missing from the list for a moment.
+                (Stage::Joined, None) if !self.is_being_replaced(slot) => {
                     slot.stage.send_replace(Stage::Removed);
                     slot.desired.send_replace(Desired::Removed);
                     self.send(slot, Change::Removed);
