@@ -9,6 +9,7 @@ mod escapes;
 mod etcd_clients;
 mod etcd_flags;
 mod etcd_setups;
+mod first_day;
 mod foreign_files;
 mod gateway_chunks;
 mod handshakes;
