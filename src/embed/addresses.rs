@@ -65,7 +65,7 @@ impl Peers {
             uses_tls,
         };
         let joining = config.join.plan(applicant, ports)?;
-        let bootstraps = config.initial_cluster_state == "new" && joining.is_none();
+        let bootstraps = config.initial_cluster_state == "new" && joining.is_none() && !config.join.replace;
         let flags = OwnFlags {
             advertised: advertised.map(|url| Url::parse(&url, uses_tls)).transpose()?,
             listed: own_entries(name, &list, uses_tls)?.pop(),
@@ -81,6 +81,7 @@ impl Peers {
                 let own = own.unwrap_or(Url { address: DEFAULT_PEER_ADDRESS.to_owned(), uses_tls });
                 members_at_restart(name, own, &list, &flags, &mut warnings)?
             }
+            None if list.len() < 2 && config.join.replace => return Err(ConfigError::NothingToReplace),
             None if list.is_empty() && !bootstraps => return Err(ConfigError::NothingToJoin),
             None if bootstraps && config.join.spare => return Err(ConfigError::InitialSpare),
             None => {

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use tokio::net::TcpListener;
 
+use super::config::Config;
 use super::error::ServeError;
 use super::files::{Files, JOINING};
 use super::join::{Entered, JoinError};
@@ -18,7 +19,7 @@ use crate::node::etcd::scratch;
 use crate::node::member::Record;
 use crate::node::server::Settings;
 use crate::node::storage::layout::{GROUPS, LOCK};
-use crate::node::transport::discovery::present_token;
+use crate::node::transport::discovery::{self, present_token};
 use crate::node::transport::rpc::introduce;
 use crate::node::transport::token::Tokens;
 use crate::policy::directory::{self, Entry, Files as _, Flags, Peers};
@@ -99,12 +100,8 @@ async fn join(plan: &mut Plan, disk: &Directory, listener: &TcpListener) -> Resu
     let Plan { settings, peers, links, config, .. } = plan;
     let directory = settings.directory.clone();
     if let Some(joining) = &peers.joining {
-        // The cluster would add this member, and could then never reach it.
-        let address = &joining.own.address;
-        if let Some(file) =
-            config.credentials.peer_certificate_without(address).filter(|_| !joining.bootstraps)
-        {
-            return Err(ServeError::UncertifiedAddress { file: file.to_owned(), address: address.clone() });
+        if !joining.bootstraps {
+            check_certificate(config, &joining.own.address)?;
         }
         let entered = joining.enter(settings, links, listener, disk, config.shards, config.token()).await;
         return entered.map_err(|source| ServeError::Enter { directory, source });
@@ -113,6 +110,15 @@ async fn join(plan: &mut Plan, disk: &Directory, listener: &TcpListener) -> Resu
     let own = &settings.note.told;
     let others = settings.addresses.iter().filter(|(other, _)| *other != name);
     let others: Vec<_> = others.map(|(_, address)| address.clone()).collect();
+    if config.join.replace {
+        check_certificate(config, &settings.addresses[name])?;
+        let application = config.join.application(name.clone(), own.clone());
+        let welcome =
+            discovery::join(links, &others, application, config.token(), 2 * settings.pace.patience)
+                .await
+                .map_err(|source| ServeError::Enter { directory, source: source.into() })?;
+        return Ok(Entered::as_newcomer(settings, welcome));
+    }
     let (seed, welcome) = introduce(links, own, &others, 2 * settings.pace.patience)
         .await
         .map_err(|reasons| ServeError::Join { directory: directory.clone(), name: name.clone(), reasons })?;
@@ -122,6 +128,16 @@ async fn join(plan: &mut Plan, disk: &Directory, listener: &TcpListener) -> Resu
         return Err(ServeError::Enter { directory, source: JoinError::OtherToken { seed, source } });
     }
     Ok(Entered::as_newcomer(settings, welcome))
+}
+
+/// Without this check, the cluster would add a member that it can never reach.
+fn check_certificate(config: &Config, address: &str) -> Result<(), ServeError> {
+    match config.credentials.peer_certificate_without(address) {
+        Some(file) => {
+            Err(ServeError::UncertifiedAddress { file: file.to_owned(), address: address.to_owned() })
+        }
+        None => Ok(()),
+    }
 }
 
 /// A member that could not send a snapshot says so at its start, and not when a backup is due.

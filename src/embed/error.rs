@@ -86,6 +86,8 @@ pub(crate) enum ConfigError {
     InitialSpare,
     #[error("--initial-cluster-state existing needs --initial-cluster, with at least one running member")]
     NothingToJoin,
+    #[error("--replace needs the address of a running member, in --initial-cluster or --join")]
+    NothingToReplace,
     #[error("--initial-advertise-peer-urls is {advertised}, but --initial-cluster has {listed} for {name}")]
     PeerUrlMismatch { name: String, advertised: Url, listed: Url },
     #[error(
@@ -128,7 +130,7 @@ pub(crate) enum ServeError {
     UnfinishedJoin(PathBuf),
     #[error(
         "{} has a log, but the file `member` is missing, so the log may belong to another cluster. Put that file \
-         back. Otherwise remove this member from its cluster, and add it again with an empty directory",
+         back. Otherwise start with an empty directory and --replace",
         .0.display()
     )]
     UnknownLog(PathBuf),

@@ -1,4 +1,4 @@
-//! `--join` and `--bootstrap-expect`: their flags, and the identity that they lead to.
+//! `--join`, `--bootstrap-expect` and `--replace`: their flags, and the identity that they lead to.
 
 use std::io;
 use std::path::Path;
@@ -27,12 +27,15 @@ pub(super) struct JoinFlags {
     /// Bootstrap a cluster of this many members, at most 9; --join lists the same addresses, one for each, on all of them
     #[arg(long, value_name = "MEMBERS", value_parser = clap::value_parser!(u8).range(1..=i64::from(SEEDS_MAX)))]
     bootstrap_expect: Option<u8>,
-    /// With --join, stay a learner
+    /// With --join or --replace, stay a learner
     #[arg(long, num_args = 0..=1, require_equals = true, default_value_t = false, default_missing_value = "true", value_name = "BOOL")]
     learner: bool,
     /// Stay a learner until the leader needs a replacement for a dead voter; pass it at every start
     #[arg(long, num_args = 0..=1, require_equals = true, default_value_t = false, default_missing_value = "true", value_name = "BOOL")]
     pub(super) spare: bool,
+    /// If the data directory is empty, remove the lost member that has this --name, and join in its place
+    #[arg(long, num_args = 0..=1, require_equals = true, default_value_t = false, default_missing_value = "true", value_name = "BOOL")]
+    pub(super) replace: bool,
 }
 
 /// Why the flags for joining are invalid.
@@ -48,6 +51,8 @@ pub(crate) enum JoinFlagsError {
     Wildcard(Url),
     #[error("--learner needs --join. For `dkv member add`, pass --learner to that command")]
     LearnerWithoutJoin,
+    #[error("--replace needs the --name of the lost member")]
+    ReplaceWithoutName,
     #[error("the initial members of a cluster are voters: omit --learner and --spare, or --bootstrap-expect")]
     InitialLearner,
     #[error("--join has {0}, but {state}", state = if .0.uses_tls { "--peer-cert-file is not set" } else { "this member has a peer certificate, so peers use TLS" })]
@@ -62,7 +67,7 @@ pub(crate) enum JoinFlagsError {
 pub(super) struct Joining {
     pub(super) seeds: Vec<String>,
     pub(super) bootstraps: bool,
-    is_learner: bool,
+    flags: JoinFlags,
     /// Whether the member is named after its id.
     is_unnamed: bool,
     /// The peer URL that it advertises.
@@ -83,6 +88,11 @@ pub(super) struct Applicant<'a> {
 }
 
 impl JoinFlags {
+    /// What a process with this name and peer URL asks of a running cluster.
+    pub(super) fn application(&self, name: String, url: String) -> Application {
+        Application { is_learner: self.learner || self.spare, replaces: self.replace, name, url }
+    }
+
     /// Validates the flags. Returns nothing without `--join`.
     pub(super) fn plan(
         &self,
@@ -90,6 +100,9 @@ impl JoinFlags {
         ports: &mut Ports,
     ) -> Result<Option<Joining>, JoinFlagsError> {
         let Applicant { name, directory, advertise, listen, has_clients, uses_tls } = applicant;
+        if self.replace && name.is_none() {
+            return Err(JoinFlagsError::ReplaceWithoutName);
+        }
         let mut seeds: Vec<Url> = Vec::new();
         for seed in self.join.iter().map(|seed| seed.trim()).filter(|seed| !seed.is_empty()) {
             match Url::parse(seed, uses_tls)? {
@@ -104,7 +117,9 @@ impl JoinFlags {
             Some(count) if seeds.len() != usize::from(count) => return Err(JoinFlagsError::SeedCount(count)),
             Some(_) if is_learner => return Err(JoinFlagsError::InitialLearner),
             None if seeds.is_empty() && !self.join.is_empty() => return Err(JoinFlagsError::NoSeed),
-            None if seeds.is_empty() && self.learner => return Err(JoinFlagsError::LearnerWithoutJoin),
+            None if seeds.is_empty() && self.learner && !self.replace => {
+                return Err(JoinFlagsError::LearnerWithoutJoin);
+            }
             None if seeds.is_empty() => return Ok(None),
             _ => {}
         }
@@ -125,7 +140,7 @@ impl JoinFlags {
             return Err(JoinFlagsError::TooLong);
         }
         let seeds = seeds.into_iter().map(|seed| seed.address).collect();
-        Ok(Some(Joining { seeds, bootstraps, is_learner, is_unnamed: name.is_none(), own, clients }))
+        Ok(Some(Joining { seeds, bootstraps, flags: self.clone(), is_unnamed: name.is_none(), own, clients }))
     }
 }
 
@@ -232,7 +247,7 @@ impl Joining {
         token: Option<&str>,
     ) -> Result<Entered, JoinError> {
         let name = if self.is_unnamed { String::new() } else { settings.note.name.clone() };
-        let application = Application { is_learner: self.is_learner, name, url: self.own.to_string() };
+        let application = self.flags.application(name, self.own.to_string());
         let terms = Terms::new(self.seeds.clone(), shards.map_or(0, u64::from));
         let ballot = self.remember(disk)?;
         let entered = if self.bootstraps

@@ -1,6 +1,7 @@
 //! Checks how a member's settings combine, and derives what its parts need. This contacts no other member.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -111,6 +112,28 @@ impl Plan {
 
     pub(crate) fn is_restart(&self) -> bool {
         self.peers.is_restart
+    }
+
+    pub(crate) fn directory(&self) -> &Path {
+        &self.settings.directory
+    }
+
+    /// Whether the settings have `--join`.
+    pub(crate) fn has_seeds(&self) -> bool {
+        self.peers.joining.is_some()
+    }
+
+    /// Plans a first start after all, because the caller has moved the data directory away.
+    pub(crate) fn start_afresh(&mut self) {
+        assert!(self.has_seeds(), "only --join means the same at a first start and at a restart");
+        self.peers.is_restart = false;
+    }
+
+    /// Uses only the first `count` addresses of `--join`.
+    pub(crate) fn limit_seeds(&mut self, count: usize) {
+        if let Some(joining) = &mut self.peers.joining {
+            joining.seeds.truncate(count);
+        }
     }
 
     /// The line that tells an operator how the member divides its memory.

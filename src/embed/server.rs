@@ -21,6 +21,7 @@ use super::sockets::{ClientSocket, bind_clients, bind_peers};
 use super::urls::ClientUrl;
 use crate::api::{self, Api, EtcdSnapshots, Observers, Workers};
 use crate::node::client::Client;
+use crate::node::client::removal::Remover;
 use crate::node::disk::{Directory, Disk};
 use crate::node::integrity::Checker;
 use crate::node::server::Server as Group;
@@ -99,6 +100,9 @@ impl<R: Rules> Server<R> {
         directory::remember_peers(settings);
         let shards = extras.is_sharded.then(|| Shards::new(client.clone(), cluster, dialers.clone()));
         let shards = shards.transpose().map_err(ServeError::Runtime)?;
+        if let Some(shards) = &shards {
+            port.remover.set_groups(Arc::downgrade(shards));
+        }
         let checks = plan.config.corruption.checks();
         Checker { checks, first: client.clone(), shards: shards.clone(), dialers: dialers.clone(), cluster }
             .start();
@@ -139,6 +143,11 @@ impl<R: Rules> Server<R> {
                 sleep(READY_RETRY).await;
             }
         })
+    }
+
+    /// What it takes to list and to remove members.
+    pub(crate) fn membership(&self) -> (Client, Remover) {
+        (self.first_group.client.clone(), self.port.remover.clone())
     }
 
     pub(crate) fn has_peers(&self) -> bool {

@@ -2,7 +2,7 @@
 
 use std::net::UdpSocket;
 
-use crate::kit::peers::{Peer, QUIC, SHORT_TIMEOUTS, seeds, spawn};
+use crate::kit::peers::{Peer, QUIC, SHORT_TIMEOUTS, seeds, spawn, three_ports, trio};
 use crate::kit::{Dkv, Guard, eventually, free_port};
 
 /// Three processes that bootstrap a cluster, each with the seeds in another order.
@@ -114,6 +114,45 @@ fn a_spare_takes_the_vote_and_the_replicas_of_a_dead_member() {
     // Every group now has a quorum without a second of its initial members.
     drop(b);
     assert_eq!(spare.ask(&dkv, "get key --prefix").matches("value").count(), 8);
+}
+
+#[test]
+#[ignore = "slow"]
+fn only_a_lost_member_of_the_same_cluster_is_replaced() {
+    let dkv = Dkv::new("joining-replace");
+    let ports = three_ports();
+    let [a, b, c] = trio(&dkv, ports, |_| "--shards 2".to_owned());
+    (0..8).for_each(|key| drop(a.ask(&dkv, &format!("put key{key} value"))));
+    let replace = |directory, port, flags| {
+        spawn(&dkv, directory, port, &format!("--replace {} {flags}", seeds(&ports[..2])))
+    };
+    let ids = || Vec::from_iter(a.members(&dkv).iter().map(|member| member["id"].to_string()));
+    let before = ids();
+    a.ask(&dkv, "config set open-join on");
+    replace("twin", free_port(), "--name c").await_failure(&dkv, "still runs");
+    a.ask(&dkv, "config set open-join off");
+    drop(c);
+    replace("elsewhere", free_port(), "--name c").await_failure(&dkv, "open-join");
+    replace("misnamed", ports[2], "--name b").await_failure(&dkv, "has run at that address");
+    replace("foreign", ports[2], "--name c --initial-cluster-token other")
+        .await_failure(&dkv, "another token");
+    assert_eq!(ids(), before);
+
+    let successor = replace("successor", ports[2], "--name c");
+    successor.await_members(&dkv, "voter alive, voter alive, voter alive");
+    let after = ids();
+    assert_ne!(after, before);
+    // A restart with the flag replaces nothing. One in the middle of the join does not make the member ready.
+    eventually("the first replica", || {
+        dkv.path("successor/groups").read_dir().is_ok_and(|it| it.count() > 0)
+    });
+    drop(successor);
+    let successor = replace("successor", ports[2], "--name c");
+    successor.ask(&dkv, "put other 1");
+    assert_eq!(ids(), after);
+    eventually("the successor is ready", || successor.get("/readyz").status == 200);
+    drop(b);
+    assert_eq!(successor.ask(&dkv, "get key --prefix").matches("value").count(), 8);
 }
 
 #[test]

@@ -52,13 +52,17 @@ impl Machines {
         self.scratch.join(format!("{}.dkv", NAMES[machine]))
     }
 
+    fn replace(&self, machine: usize) -> Member {
+        self.start_with(&self.arguments("replace", machine), machine).expect("the member starts")
+    }
+
     /// Follows "Add a member" for `d`, as the fourth voter.
     fn add_member(&self) -> Member {
         let (succeeded, output) = self.operate(&recipe("add"));
         assert!(succeeded, "{output}");
         let configure = recipe("configure").replace("3:2380\"", "3:2380,d=https://10.0.0.4:2380\"");
         succeed(&mut self.shell(&configure, 3));
-        self.run("existing", 3);
+        succeed(&mut self.shell(r#"echo 'initial-cluster-state = "existing"' >> /etc/dkv.toml"#, 3));
         let member = self.start(3);
         self.await_voters(4);
         // The member publishes its name after it has joined.
@@ -78,10 +82,7 @@ fn a_cluster_is_deployed_and_a_lost_member_is_replaced() {
     // This write waits for a new leader, if the lost member was the leader.
     machines.await_output("dkv put key after", "OK");
 
-    let (succeeded, output) = machines.operate(&recipe("replace"));
-    assert!(succeeded && output.contains(" --engine redb "), "{output}");
-    machines.run("existing", 2);
-    let _c = machines.start(2);
+    let _c = machines.replace(2);
     machines.await_voters(3);
     machines.await_output("dkv get key --serializable --endpoints 10.0.0.3:2379", "key\nafter\n");
     machines.await_output(&recipe("doctor"), "\nNo action is needed.\n");
@@ -137,10 +138,7 @@ fn a_cluster_is_backed_up_restored_and_recovered_from_one_member() {
         }
     }
     fs::remove_dir_all(machines.data(0)).expect("the member has a data directory");
-    let (succeeded, output) = machines.operate(&recipe("regrow"));
-    assert!(succeeded && !output.contains("--engine"), "{output}");
-    machines.run("existing", 0);
-    let _a = machines.start(0);
+    let _a = machines.replace(0);
     machines.await_voters(2);
     machines.await_output("dkv get key --serializable --endpoints 10.0.0.1:2379", "key\nalone\n");
 }

@@ -10,6 +10,7 @@ pub(super) mod freshness;
 mod membership;
 mod proposals;
 pub(super) mod published;
+pub(crate) mod removal;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;

@@ -4,10 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Shards;
 use crate::kv::Key;
+use crate::node::client::removal::DataGroups;
 use crate::raft::NodeId;
 use crate::replica::Failure;
 use crate::shard::admin::{MoveSize, Objection, Survey};
@@ -127,5 +129,12 @@ impl Shards {
             sleep(LEAVE_POLL).await;
         }
         Ok(())
+    }
+}
+
+#[async_trait]
+impl DataGroups for Shards {
+    async fn release(self: Arc<Self>, member: NodeId) -> bool {
+        self.take_out(member).await.is_ok()
     }
 }

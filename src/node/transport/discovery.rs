@@ -1,4 +1,4 @@
-//! Both ends of `--join` and `--bootstrap-expect`, with which a process finds its cluster from addresses alone.
+//! `--join` and `--bootstrap-expect`, with which a process finds its cluster from addresses alone.
 //!
 //! ```text
 //! response to a join   0 u8 text: try again | 1 u8 introduction | 2 u8 text: refused
@@ -16,34 +16,31 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, interval_at, sleep, timeout};
 
+pub(crate) use super::applications::{NAME_BYTES_MAX, URL_BYTES_MAX};
+use super::applications::{REFUSED, TRY_AGAIN};
+use super::failures::explain;
 use super::handshake::HANDSHAKE_TIMEOUT;
 use super::links::Links;
 use super::opening::{HANDSHAKES_MAX, Opening, read_opening};
-use super::requests::member_status;
 pub(crate) use super::rpc::Application;
 use super::rpc::{self, Inquiry, Welcome, ask, text};
 use super::token::{Match, Origin};
 use crate::codec::{DecodeError, Reader, Wire, Writer, from_bytes, to_bytes};
-use crate::host::MembershipError;
 use crate::host::address::Address;
 use crate::host::admission::Identity;
-use crate::host::metadata::{Listed, Metadata};
+use crate::host::metadata::Metadata;
 use crate::host::seeds::{Answer, Bootstrap, Conflict, Next};
 pub(crate) use crate::host::seeds::{Candidate, Terms, cluster_id};
-use crate::node::client::MEMBERS_MAX;
 use crate::node::runtime::random;
 use crate::node::storage::disk::Disk;
 use crate::node::storage::layout::BOOTSTRAP;
 use crate::node::storage::two_slot::TwoSlotFile;
 use crate::raft::NodeId;
-use crate::tls;
 
 const MAGIC: &[u8; 8] = b"DKVSEED1";
 
-/// The limits that let the list of a bootstrap fit into its file.
+/// The limit that lets the list of a bootstrap fit into its file.
 pub(crate) const SEEDS_MAX: u8 = 9;
-pub(crate) const NAME_BYTES_MAX: usize = 96;
-pub(crate) const URL_BYTES_MAX: usize = 270;
 
 /// The pause between two requests to the same address.
 const ASK_PAUSE: Duration = Duration::from_millis(200);
@@ -54,116 +51,10 @@ const JOIN_PATIENCE: Duration = Duration::from_secs(30);
 /// How often a process logs what it waits for.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
-/// How long a voter may take to show that it runs, and a member to compare a token.
-const VOTER_WAIT: Duration = Duration::from_secs(2);
+/// How long a member may take to compare a token.
+const TOKEN_WAIT: Duration = Duration::from_secs(2);
 
 const NOT_FORMED: &str = "the cluster has not formed";
-
-const TRY_AGAIN: u8 = 0;
-const REFUSED: u8 = 2;
-
-/// Why a member does not add a newcomer.
-#[derive(Debug, thiserror::Error)]
-enum Rejection {
-    #[error("the cluster has no leader")]
-    NoLeader,
-    #[error("the cluster did not complete the change of members")]
-    Unfinished,
-    #[error(
-        "the cluster does not let a process without a peer certificate join: run `dkv config set open-join on`, \
-         or add it with `dkv member add` first"
-    )]
-    Closed,
-    #[error(
-        "member {0:?} has run at that address, and this data directory is not its own: restore its directory, \
-         or remove it with `dkv member remove` and join again"
-    )]
-    AddressTaken(String),
-    #[error("the cluster already has a member named {0:?}: choose another --name, or remove that member")]
-    NameTaken(String),
-    #[error(
-        "voter {0:?} does not answer, or runs release 0.1.0, and one more voter would put the quorum at risk: \
-         start it, remove it with `dkv member remove`, or join with --spare"
-    )]
-    SilentVoter(String),
-    #[error("the name or the peer address is malformed or too long")]
-    Malformed,
-    #[error("a cluster can have at most {MEMBERS_MAX} members")]
-    Full,
-}
-
-/// The name of a voter that does not answer now. Gossip would be too late for a process that was wiped and restarted.
-async fn silent_voter(members: &[Listed], server: rpc::Server<'_>) -> Option<String> {
-    let own = server.identity.member;
-    for Listed { id, note, .. } in members.iter().filter(|member| !member.is_learner && member.id != own) {
-        let status = member_status(server.dialers, Identity { member: *id, ..server.identity });
-        if !matches!(timeout(VOTER_WAIT, status).await, Ok(Some(_))) {
-            return Some(note.name.clone());
-        }
-    }
-    None
-}
-
-/// Adds a newcomer, unless it is a member that has yet to start. A repeated request gets the same member.
-async fn admit(application: Application, server: rpc::Server<'_>) -> Result<NodeId, Rejection> {
-    let client = server.client;
-    let Application { is_learner, name, url } = application;
-    let is_printable = url.chars().all(|letter| letter.is_ascii_graphic());
-    if name.len() > NAME_BYTES_MAX
-        || url.len() > URL_BYTES_MAX
-        || !is_printable
-        || !Address::of(&url).is_complete()
-    {
-        return Err(Rejection::Malformed);
-    }
-    let members = client.confirmed_members().await.map_err(|_| Rejection::NoLeader)?;
-    let has_url = |urls: &[String]| urls.iter().any(|known| Address::of(known) == Address::of(&url));
-    Ok(match members.iter().find(|member| has_url(&member.note.peer_urls)) {
-        None if !server.links.authenticates_peers() && !client.settings().open_join => {
-            return Err(Rejection::Closed);
-        }
-        Some(member) if !member.note.name.is_empty() => {
-            return Err(Rejection::AddressTaken(member.note.name.clone()));
-        }
-        _ if !name.is_empty() && members.iter().any(|member| member.note.name == name) => {
-            return Err(Rejection::NameTaken(name));
-        }
-        Some(member) => member.id,
-        None if members.len() >= MEMBERS_MAX => return Err(Rejection::Full),
-        None if !is_learner && let Some(name) = silent_voter(&members, server).await => {
-            return Err(Rejection::SilentVoter(name));
-        }
-        None => client
-            .add_member(vec![url], is_learner)
-            .await
-            .map_err(|_: MembershipError| Rejection::Unfinished)?,
-    })
-}
-
-pub(super) async fn answer_application(application: Application, server: rpc::Server<'_>) -> Vec<u8> {
-    match admit(application, server).await {
-        Ok(member) => server.welcome(member),
-        Err(rejection) => {
-            let may_pass =
-                matches!(rejection, Rejection::NoLeader | Rejection::Unfinished | Rejection::SilentVoter(_));
-            [vec![if may_pass { TRY_AGAIN } else { REFUSED }], rejection.to_string().into_bytes()].concat()
-        }
-    }
-}
-
-/// What an operator can do about a failed request.
-fn explain(error: &io::Error) -> String {
-    use io::ErrorKind::{ConnectionReset, InvalidData, UnexpectedEof};
-    match tls::explain(error) {
-        Some(reason) => reason,
-        None if matches!(error.kind(), ConnectionReset | InvalidData | UnexpectedEof) => {
-            "it gave no answer: check that this is a peer address, not a client address, that both ends use peer \
-             certificates with the usage serverAuth or neither does, and that it runs this release"
-                .to_owned()
-        }
-        None => error.to_string(),
-    }
-}
 
 /// Why a process could not join, for each address that it asked.
 #[derive(Debug, thiserror::Error)]
@@ -200,7 +91,7 @@ pub(crate) async fn present_token(
     let ask_one = |address: String| {
         let links = links.clone();
         let inquiry = Inquiry::Token(Some(cluster), token.to_owned());
-        timeout(VOTER_WAIT, async move { ask(&links, &address, &inquiry, VOTER_WAIT).await })
+        timeout(TOKEN_WAIT, async move { ask(&links, &address, &inquiry, TOKEN_WAIT).await })
     };
     let mut answers: JoinSet<_> = addresses.into_iter().map(ask_one).collect();
     while found != Match::Same

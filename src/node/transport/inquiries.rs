@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::discovery;
+use super::applications;
 use super::handshake::Hello;
 use super::links::Incoming;
 use super::rpc::{Inquiry, Server, answer_token, respond};
@@ -60,7 +60,7 @@ pub(super) async fn serve(
         }
         Inquiry::Token(_, token) => return answer_token(&mut incoming, server.judge(&token)).await,
         Inquiry::Identify(url) => server.identify(&url).await,
-        Inquiry::Join(application) => discovery::answer_application(application, server).await,
+        Inquiry::Join(application) => applications::answer_application(application, server).await,
         Inquiry::Members(_) => server.welcome(own.member),
         Inquiry::Meet => to_bytes(&seeds::Answer::Running(own.cluster)),
         Inquiry::Withdraw(Hello { claim, .. }) => {

@@ -9,6 +9,7 @@
 //!           8 u8                                 do you wait for a cluster, or run one?
 //!           9 u8  cluster u64                    list the members
 //!          11 u8  optional cluster u64  token: bytes   is this your [token](super::token)?
+//!          12 u8  as for 7                       add me in the place of the lost member that has my name
 //! response  length u32  content
 //! ```
 //!
@@ -32,6 +33,7 @@ use crate::host::address::Address;
 use crate::host::admission::Identity;
 use crate::host::metadata::Metadata;
 use crate::node::client::Client;
+use crate::node::client::removal::Remover;
 use crate::raft::{Bytes, NodeId};
 use crate::tls::refusals;
 
@@ -67,6 +69,8 @@ pub(super) enum Inquiry {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Application {
     pub(crate) is_learner: bool,
+    /// Whether a lost member with this name is removed first.
+    pub(crate) replaces: bool,
     /// Empty if the member will be named after its id.
     pub(crate) name: String,
     pub(crate) url: String,
@@ -106,8 +110,9 @@ impl Inquiry {
                 content.put_u8(3);
                 content.put_bytes(&hello.content());
             }
-            Inquiry::Join(Application { is_learner, name, url }) => {
-                content.extend([7, u8::from(*is_learner)]);
+            Inquiry::Join(Application { is_learner, replaces, name, url }) => {
+                content.put_u8(if *replaces { 12 } else { 7 });
+                content.put_bool(*is_learner);
                 content.put_bytes(name.as_bytes());
                 content.put_bytes(url.as_bytes());
             }
@@ -131,7 +136,8 @@ impl Inquiry {
         let inquiry = match reader.u8()? {
             0 => Inquiry::Identify(text(&mut reader)?),
             3 => Inquiry::Withdraw(Hello::decode(reader.bytes()?)?),
-            7 => Inquiry::Join(Application {
+            tag @ (7 | 12) => Inquiry::Join(Application {
+                replaces: tag == 12,
                 is_learner: reader.bool()?,
                 name: text(&mut reader)?,
                 url: text(&mut reader)?,
@@ -246,6 +252,7 @@ pub(super) struct Server<'a> {
     pub(super) tokens: &'a Tokens,
     pub(super) links: &'a Links,
     pub(super) dialers: &'a Dialers,
+    pub(super) remover: &'a Remover,
 }
 
 impl Server<'_> {
@@ -317,7 +324,7 @@ pub struct JoinError {
 #[non_exhaustive]
 pub enum JoinFailure {
     /// The connection failed, or the response is malformed.
-    #[error(transparent)]
+    #[error("{}", super::failures::explain(.0))]
     Io(#[from] io::Error),
     /// The member did not answer in time.
     #[error("timed out")]
@@ -388,9 +395,11 @@ mod tests {
 
     #[test]
     fn inquiries_round_trip() {
-        let application = Application { is_learner: true, name: "n".to_owned(), url: "a:1".to_owned() };
+        let application =
+            Application { is_learner: true, replaces: false, name: "n".to_owned(), url: "a:1".to_owned() };
         for inquiry in [
             Inquiry::Identify("a:2380".to_owned()),
+            Inquiry::Join(Application { replaces: true, ..application.clone() }),
             Inquiry::Join(application),
             Inquiry::Meet,
             Inquiry::Members(7),

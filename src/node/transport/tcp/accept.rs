@@ -129,6 +129,7 @@ impl Acceptor {
             tokens: &port.tokens,
             links: &port.links,
             dialers: &port.dialers,
+            remover: &port.remover,
         };
         match visit {
             Visit::New(incoming, Opening::Hello(greeting)) if greeting.hello.lane == Lane::Request => {

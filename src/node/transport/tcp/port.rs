@@ -12,6 +12,7 @@ use tokio::time::timeout;
 use super::dial::Dialer;
 use super::{Admitted, Dialers, Tcp};
 use crate::host::address::Address;
+use crate::node::client::removal::Remover;
 use crate::node::transport::addresses::Addresses;
 use crate::node::transport::handshake::{HANDSHAKE_TIMEOUT, Verdict};
 use crate::node::transport::links::{Arrival, Incoming, Links, send};
@@ -43,6 +44,7 @@ pub(crate) struct PeerPort {
     /// The port outlives its groups, and must not keep their directories open.
     pub(super) first_dialer: Arc<OnceLock<Weak<Dialer>>>,
     pub(crate) dialers: Dialers,
+    pub(crate) remover: Remover,
     groups: Arc<Mutex<Groups>>,
 }
 
@@ -61,6 +63,7 @@ impl PeerPort {
         let groups = Groups { listener: Some(listener), inboxes: BTreeMap::new() };
         PeerPort {
             links,
+            remover: Remover::new(calls.is_some()),
             calls,
             seeds: Vec::new(),
             tokens: Tokens::default(),
