@@ -18,6 +18,7 @@ mod changes;
 mod describe;
 mod driver;
 mod holder;
+mod joining;
 mod limits;
 mod local;
 mod route;
@@ -25,7 +26,7 @@ mod steward;
 mod waiting;
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, RwLock};
 use std::time::Duration;
 
@@ -140,28 +141,6 @@ impl Shards {
             GroupId::META => Some(Arc::clone(&self.meta)),
             _ => self.replicas.read().expect("no holder panics").get(&group).cloned(),
         }
-    }
-
-    /// Whether this member votes wherever it is expected to, or has done so since its start. Until then, a group that
-    /// it completes would not outlive the loss of another member. A learner that is not meant to vote completes none.
-    pub(crate) fn has_joined(&self) -> bool {
-        let has_joined = self.has_joined.load(Ordering::Relaxed) || self.votes_everywhere() == Some(true);
-        self.has_joined.fetch_or(has_joined, Ordering::Relaxed) || has_joined
-    }
-
-    fn votes_everywhere(&self) -> Option<bool> {
-        let own = self.meta.raft_status().id;
-        let listed = self.meta.members().into_iter().find(|listed| listed.id == own)?;
-        if listed.is_learner {
-            return Some(!listed.note.is_to_vote);
-        }
-        let votes = |group: GroupId| self.replica(group).is_some_and(|client| client.role().is_voter);
-        let map = self.reload_map()?;
-        Some(match map.groups_at(own).next() {
-            Some(_) => map.groups_at(own).all(votes),
-            // It is about to get the vacancies.
-            None => map.groups.values().all(|placement| placement.vacancies() == 0),
-        })
     }
 
     /// Transfers the leadership of all data groups, before a shutdown.

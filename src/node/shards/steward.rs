@@ -100,10 +100,14 @@ impl Shards {
     ) -> Result<(), GroupError> {
         let stored = launcher.stored_groups().await?;
         let launcher = Arc::new(launcher);
-        if !stored.is_empty() || launcher.initial_groups.is_some() {
+        let mut tasks = JoinSet::new();
+        let directory = &launcher.settings.directory;
+        let is_new = stored.is_empty() && launcher.initial_groups.is_none();
+        if super::joining::begin(directory, is_new).await {
+            tasks.spawn(Arc::clone(&self).finish_joining(directory.clone()));
+        } else {
             self.has_joined.store(true, Ordering::Relaxed);
         }
-        let mut tasks = JoinSet::new();
         tasks.spawn(Arc::clone(&self).serve_calls(calls));
         let members: Vec<NodeId> = launcher.settings.members.keys().copied().collect();
         let config = Config {
@@ -157,7 +161,6 @@ impl Steward {
                     let elapsed = std::mem::replace(&mut ticked_at, Instant::now()).elapsed();
                     tick_at = ticked_at + INTERVAL;
                     self.step(Input::Tick(elapsed));
-                    self.shards.has_joined();
                     false
                 }
                 Some(ended) = self.work.join_next_with_id() => {
