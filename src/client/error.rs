@@ -26,8 +26,8 @@ pub(crate) enum ClientError {
     #[error("{}{}{}", message(.0), login_hint(.0), rate_hint(.0))]
     Rejected(#[source] Status),
     /// The connection failed during the request.
-    #[error("{}{}; if this persists, {WRONG_PORT}", root_cause(.source), certificate_hint(*.may_need_certificate))]
-    Transport { source: Status, may_need_certificate: bool },
+    #[error("{}{}{}", root_cause(.source), certificate_hint(*.may_need_certificate), port_hint(*.may_be_wrong_port))]
+    Transport { source: Status, may_need_certificate: bool, may_be_wrong_port: bool },
     /// A write timed out. It is not retried, because it may have taken effect.
     #[error("{address} did not answer within {} seconds: the request may have taken effect", request_timeout().as_secs_f64())]
     OutcomeUnknown { address: String },
@@ -157,6 +157,10 @@ fn rate_hint(status: &Status) -> String {
         Some("default") => "; this client is over the default rate limit (`dkv limit`)".to_owned(),
         Some(kind) => format!("; this client is over the rate limit of its {kind} (`dkv limit`)"),
     }
+}
+
+fn port_hint(may_be_wrong_port: bool) -> String {
+    if may_be_wrong_port { format!("; if this persists, {WRONG_PORT}") } else { String::new() }
 }
 
 fn certificate_hint(may_need_certificate: bool) -> &'static str {

@@ -133,6 +133,10 @@ impl<'a> Failover<'a> {
         self.rotate();
         self.failures += 1;
         let Some(earlier) = &mut self.unreachable else {
+            // The command has been served, so this is an outage.
+            if let ClientError::Transport { may_be_wrong_port, .. } = &mut error {
+                *may_be_wrong_port = false;
+            }
             if self.failures.is_multiple_of(count) {
                 sleep(ROUND_PAUSE).await;
             }

@@ -207,6 +207,7 @@ impl Endpoints {
             Some(_) => ClientError::Transport {
                 source,
                 may_need_certificate: self.credentials.may_need_certificate(),
+                may_be_wrong_port: true,
             },
         }
     }

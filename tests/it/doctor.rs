@@ -398,7 +398,7 @@ fn certificates_expire() {
 
 #[test]
 fn what_is_not_there_is_no_finding() {
-    for arguments in [&["doctor", "nowhere"][..], &["doctor"]] {
+    for arguments in [&["doctor", "nowhere"][..], &["doctor", "--context", "nowhere"]] {
         let output = dkv(arguments).output().expect("dkv runs");
         assert_eq!(output.status.code(), Some(2), "{output:?}");
     }
