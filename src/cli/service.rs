@@ -32,8 +32,14 @@ pub(super) struct Signals {
 }
 
 impl Signals {
-    /// Installs the signal handlers. A serving member gets `grace` more time after SIGTERM.
-    pub(super) fn install(until_input_ends: bool, grace: Duration, logger: Logger) -> io::Result<Signals> {
+    /// Installs the signal handlers. After SIGTERM, a serving member goes on until `may_stop` completes, and then gets
+    /// `grace` more time.
+    pub(super) fn install(
+        until_input_ends: bool,
+        may_stop: impl Future<Output = ()> + Send + 'static,
+        grace: Duration,
+        logger: Logger,
+    ) -> io::Result<Signals> {
         let runtime = runtime::new()?;
         let (mut terminate, mut interrupt) = {
             let _context = runtime.enter();
@@ -43,8 +49,14 @@ impl Signals {
         let signals = Signals { stop, is_serving: Arc::default() };
         let is_serving = Arc::clone(&signals.is_serving);
         let receive = async move {
+            let terminated = async {
+                terminate.recv().await;
+                if is_serving.load(Ordering::Relaxed) {
+                    may_stop.await;
+                }
+            };
             let stop = tokio::select! {
-                _ = terminate.recv() => Stop::Graceful,
+                () = terminated => Stop::Graceful,
                 _ = interrupt.recv() => Stop::Immediate,
                 () = input_ends(), if until_input_ends => Stop::Immediate,
                 () = sender.closed() => return,

@@ -1,15 +1,19 @@
 //! `dkv serve`: parses the settings of one member, and runs it with [`crate::embed`] on the main thread.
 
 pub(super) mod help;
+mod kubernetes;
+mod statefulset;
 
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::timeout;
 
+use self::statefulset::Pod;
 use super::service::{self, Signals};
 use super::settings::{Program, SettingsError};
 use super::{FAILED, USAGE, fail, log, print, settings};
@@ -37,6 +41,10 @@ pub(super) struct Arguments {
     /// etcd's YAML file, or a TOML file whose keys are these flags; flags and environment variables override it
     #[arg(long, value_name = "FILE")]
     config_file: Option<PathBuf>,
+    /// In a pod, the directory of a service account that may read the scale of its StatefulSet; the members then follow
+    /// the replicas, and a removed member discards its data and joins again at its next start
+    #[arg(long, value_name = "DIRECTORY")]
+    statefulset_account: Option<PathBuf>,
     /// Exit when standard input closes, and print the startup line on standard output in every log format
     #[arg(long, hide = true)]
     until_input_ends: bool,
@@ -65,7 +73,7 @@ fn serve_as<R: Rules, D>(
 where
     D: Disk<File: Send> + Send + Sync + 'static,
 {
-    let (Arguments { member, log, until_input_ends, .. }, notices, origins) =
+    let (Arguments { member, log, statefulset_account, until_input_ends, .. }, notices, origins) =
         match settings::complete(program, flags, std::env::vars_os().collect()) {
             Ok(completed) => completed,
             Err(SettingsError::Arguments(error)) => {
@@ -78,13 +86,17 @@ where
     let member = if program == Program::Etcd { member.with_etcd_directory() } else { member };
     // Making the plan starts the first threads.
     let supervisor = Supervisor::of_process();
-    let plan = match Plan::new(member) {
+    let mut plan = match Plan::new(member) {
         Ok(plan) => plan,
         Err(error) => return fail(USAGE, &origins.locate(&error)),
     };
     if let Some(error) = notices.refusal_of_new_member.filter(|_| !plan.is_restart()) {
         return fail(USAGE, &error);
     }
+    let pod = match statefulset_account.map(|account| Pod::new(&account, &plan)).transpose() {
+        Ok(pod) => pod,
+        Err(error) => return fail(USAGE, &origins.locate(&error)),
+    };
     let logger = match log.install(plan.name()) {
         Ok(logger) => logger,
         Err(error) => {
@@ -102,11 +114,19 @@ where
     #[cfg(target_os = "linux")]
     nix::sys::prctl::set_thp_disable(true).ok();
     let outcome = runtime::new().map_err(ServeError::Runtime).and_then(|runtime| {
-        let signals = Signals::install(until_input_ends, plan.stop_time(), logger.clone())
-            .map_err(ServeError::Runtime)?;
-        let process = Process { program, signals, logs_json: log.is_json(), until_input_ends };
+        let signals =
+            Signals::install(until_input_ends, may_stop(pod.clone()), plan.stop_time(), logger.clone())
+                .map_err(ServeError::Runtime)?;
+        let process =
+            Process { program, signals, pod: pod.clone(), logs_json: log.is_json(), until_input_ends };
         // The box keeps a debug build from copying this large future through every frame.
-        let start = Box::pin(async { Server::start(plan, disk).await.map(place_consensus) });
+        let start = Box::pin(async {
+            if let Some(pod) = &pod {
+                let directory = plan.directory().to_owned();
+                pod.prepare(&mut plan).await.map_err(|source| ServeError::Open { directory, source })?;
+            }
+            Server::start(plan, disk).await.map(place_consensus)
+        });
         runtime::run(runtime, async { supervisor.run(process.serve(start)).await? })
     });
     let Err(error) = outcome else { return ExitCode::SUCCESS };
@@ -117,6 +137,17 @@ where
         tracing::error!("{error}");
         return ExitCode::from(PANICKED);
     }
+    if let Some(pod) = pod.filter(|_| error.kind() == ErrorKind::Removed) {
+        match pod.mark_removed() {
+            Ok(()) => {
+                tracing::info!(
+                    "this member has left the cluster. If the pod starts again, it joins as a new one"
+                );
+                return ExitCode::SUCCESS;
+            }
+            Err(error) => tracing::error!("cannot record the removal, so delete this pod's volume: {error}"),
+        }
+    }
     if program == Program::Etcd && error.kind() == ErrorKind::Removed {
         // At this line, Bitnami's scripts clear the data directory and add the member again.
         tracing::error!("the member has been permanently removed from the cluster");
@@ -126,10 +157,18 @@ where
     ExitCode::from(FAILED)
 }
 
+/// Outside a StatefulSet, nothing delays a stop.
+async fn may_stop(pod: Option<Arc<Pod>>) {
+    if let Some(pod) = pod {
+        pod.may_stop().await;
+    }
+}
+
 /// What a process does around its member: it receives signals and reports the start.
 struct Process {
     program: Program,
     signals: Signals,
+    pod: Option<Arc<Pod>>,
     logs_json: bool,
     until_input_ends: bool,
 }
@@ -145,6 +184,10 @@ impl Process {
             _ = self.signals.received() => return Ok(()),
         };
         self.signals.set_serving();
+        if let Some(pod) = &self.pod {
+            let (client, remover) = server.membership();
+            tokio::spawn(Arc::clone(pod).follow(client, remover));
+        }
         if self.program == Program::Etcd {
             // Scripts for etcd wait for this line.
             let ready = server.ready();
