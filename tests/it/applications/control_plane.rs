@@ -94,7 +94,7 @@ impl ControlPlane {
 /// A client of the API server. The error of a call contains the body of the response.
 #[derive(Clone)]
 pub(super) struct Api {
-    url: String,
+    pub(super) url: String,
     directory: PathBuf,
 }
 

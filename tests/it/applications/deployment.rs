@@ -6,8 +6,6 @@ use std::path::Path;
 use serde_json::{Value, json};
 use yaml_rust2::{Yaml, YamlLoader};
 
-use super::cluster::Cluster;
-use super::control_plane::ControlPlane;
 use crate::kit::documents::read;
 use crate::kit::programs::{has, installed};
 use crate::kit::{DKV, Process, Scratch, eventually, free_port, isolated, run};
@@ -17,8 +15,11 @@ fn root() -> &'static Path {
 }
 
 fn documents(name: &str) -> Vec<Value> {
-    let documents = YamlLoader::load_from_str(&read(&format!("docs/deploy/{name}")));
-    documents.expect("the file is YAML").iter().map(to_json).collect()
+    parse_yaml(&read(&format!("docs/deploy/{name}")))
+}
+
+pub(super) fn parse_yaml(text: &str) -> Vec<Value> {
+    YamlLoader::load_from_str(text).expect("the text is YAML").iter().map(to_json).collect()
 }
 
 fn to_json(yaml: &Yaml) -> Value {
@@ -35,7 +36,7 @@ fn to_json(yaml: &Yaml) -> Value {
     }
 }
 
-fn text(value: &Value) -> &str {
+pub(super) fn text(value: &Value) -> &str {
     value.as_str().expect("the value is a string")
 }
 
@@ -61,48 +62,6 @@ fn systemd_accepts_the_unit() {
     assert_ne!(complaints(&unit.replace("Type=notify", "Type=notified")), "");
 }
 
-#[test]
-fn the_dockerfile_has_the_rust_version_of_the_crate() {
-    assert!(read("docs/deploy/Dockerfile").contains(concat!(
-        "FROM rust:",
-        env!("CARGO_PKG_RUST_VERSION"),
-        "-"
-    )));
-}
-
-#[test]
-#[ignore = "slow"]
-fn kubernetes_creates_restricted_pods_under_the_disruption_budget() {
-    let Some(tools) = installed("kubernetes").filter(|_| has("curl") && has("etcdctl")) else {
-        return;
-    };
-    let cluster = Cluster::start("deployment");
-    let control_plane = ControlPlane::start(&tools.join("bin"), &cluster);
-    let api = &control_plane.api;
-    let labels = json!({ "pod-security.kubernetes.io/enforce": "restricted" });
-    let create = |path: &str, object: &Value| api.create(&format!("{path}?fieldValidation=Strict"), object);
-    create("/api/v1/namespaces", &json!({ "metadata": { "name": "store", "labels": labels } }))
-        .expect("the namespace is valid");
-    for mut object in documents("kubernetes.yaml") {
-        let version = text(&object["apiVersion"]);
-        let kind = text(&object["kind"]).to_lowercase();
-        let path =
-            format!("/{}/{version}/namespaces/store/{kind}s", if version == "v1" { "api" } else { "apis" });
-        create(&path, &object).expect("the object is valid");
-        object["spec"]["misspelt"] = json!(true);
-        assert!(create(&path, &object).is_err_and(|error| error.contains("unknown field")));
-    }
-    eventually("three pods under the budget", || {
-        let pods = api.get("/api/v1/namespaces/store/pods")?["items"].as_array().map_or(0, Vec::len);
-        let budget = &api.get("/apis/policy/v1/namespaces/store/poddisruptionbudgets/dkv")?["status"];
-        if pods == 3 && budget["desiredHealthy"] == 2 {
-            Ok(())
-        } else {
-            Err(format!("{pods} pods, {budget}"))
-        }
-    });
-}
-
 /// Each pod is a process with a loopback address of its own.
 #[test]
 fn members_with_the_pods_arguments_pass_the_probes_and_export_the_alerts_metrics() {
@@ -115,11 +74,8 @@ fn members_with_the_pods_arguments_pass_the_probes_and_export_the_alerts_metrics
     let resolve = |words: String| {
         (0..3).fold(words, |words, pod| words.replace(&format!("dkv-{pod}.dkv"), &address(pod)))
     };
-    let page = resolve(read("docs/deploy/README.md"));
-    let names =
-        page.lines().find_map(|line| line.strip_prefix("dkv cert ")).expect("the page has the command");
-    run(isolated(DKV, scratch.path()).arg("cert").args(names.split(' ')))
-        .expect("dkv creates the certificates");
+    let names = (0..3).map(|pod| format!("dkv-{pod}={}", address(pod)));
+    run(isolated(DKV, scratch.path()).arg("cert").args(names)).expect("dkv creates the certificates");
 
     let set = documents("kubernetes.yaml").pop().expect("the StatefulSet is last");
     let container = &set["spec"]["template"]["spec"]["containers"][0];

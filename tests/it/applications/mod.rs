@@ -3,6 +3,7 @@
 //! `.ci/install` puts Kubernetes and the libraries into `.tools`.
 
 mod bitnami;
+mod chart;
 mod cluster;
 mod control_plane;
 mod dashboard;

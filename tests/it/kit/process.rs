@@ -75,6 +75,11 @@ impl Process {
         self.child.signal("-INT");
     }
 
+    /// Asks for a graceful stop.
+    pub(crate) fn terminate(&self) {
+        self.child.signal("-TERM");
+    }
+
     pub(crate) fn kill(&mut self) {
         self.child.kill();
     }
