@@ -245,8 +245,8 @@ impl Verdict {
 
     /// Whether a member may have sent this header. Other services answer with text, a TLS record or an HTTP/2 frame.
     pub(super) fn is_header(header: &[u8; VERDICT_HEADER_BYTES]) -> bool {
-        // The settings of HTTP/2 would read as `Unavailable` with four bytes of text. No reason is that short.
-        header[0] < KINDS_MAX && !matches!(header, [0, 0, _, 4, 0])
+        // The settings of HTTP/2 would read as `Unavailable` with a version, which no member sends.
+        header[0] < KINDS_MAX && !matches!(header, [0, 0, 1..=255, 4, 0])
     }
 
     /// The length of the text that follows a header.
