@@ -243,10 +243,14 @@ impl Verdict {
         bytes
     }
 
-    /// Whether a member may have sent this header. Other services answer with text, a TLS record or an HTTP/2 frame.
+    /// Whether a member may have sent this header. Other services answer with text or a TLS record.
     pub(super) fn is_header(header: &[u8; VERDICT_HEADER_BYTES]) -> bool {
-        // The settings of HTTP/2 would read as `Unavailable` with a version, which no member sends.
-        header[0] < KINDS_MAX && !matches!(header, [0, 0, 1..=255, 4, 0])
+        header[0] < KINDS_MAX
+    }
+
+    /// Whether a member may have sent this text. The settings of HTTP/2 read as a header, followed by stream id 0.
+    pub(super) fn is_text(text: &[u8]) -> bool {
+        text != [0; 4]
     }
 
     /// The length of the text that follows a header.
@@ -313,7 +317,7 @@ mod tests {
         {
             let bytes = verdict.to_bytes();
             let (header, text) = bytes.split_first_chunk().expect("it has a header");
-            assert!(Verdict::is_header(header));
+            assert!(Verdict::is_header(header) && Verdict::is_text(text));
             assert_eq!(Verdict::text_bytes(header), text.len());
             assert_eq!(Verdict::decode(header, text), verdict);
         }

@@ -122,6 +122,9 @@ impl Dialer {
             }
             let mut text = vec![0; Verdict::text_bytes(&header)];
             stream.read_exact(&mut text).await?;
+            if !Verdict::is_text(&text) {
+                return Err(io::ErrorKind::InvalidData.into());
+            }
             let verdict = match Verdict::decode(&header, &text) {
                 Verdict::Accepted(version) => {
                     check_level(version, self.level()).map_or_else(|refusal| refusal, Verdict::Accepted)
