@@ -59,7 +59,7 @@ impl Machines {
     /// Follows "Add a member" for `d`, as the fourth voter.
     fn add_member(&self) -> Member {
         let (succeeded, output) = self.operate(&recipe("add"));
-        assert!(succeeded, "{output}");
+        assert!(succeeded && output.contains(r#"engine = "redb""#), "{output}");
         let configure = recipe("configure").replace("3:2380\"", "3:2380,d=https://10.0.0.4:2380\"");
         succeed(&mut self.shell(&configure, 3));
         succeed(&mut self.shell(r#"echo 'initial-cluster-state = "existing"' >> /etc/dkv.toml"#, 3));
@@ -141,6 +141,8 @@ fn a_cluster_is_backed_up_restored_and_recovered_from_one_member() {
     let _a = machines.replace(0);
     machines.await_voters(2);
     machines.await_output("dkv get key --serializable --endpoints 10.0.0.1:2379", "key\nalone\n");
+    let (succeeded, output) = machines.operate(&recipe("add"));
+    assert!(succeeded && !output.contains("engine ="), "{output}");
 }
 
 #[test]
