@@ -18,6 +18,7 @@ use prost::bytes::Bytes;
 use tonic::Status;
 
 use super::backlog::{Backlog, Charge};
+use super::buffers::Buffers;
 use crate::api::errors;
 use crate::api::grpc::reply::{Field, PREFIX_BYTES, field_len, put_head};
 use crate::api::grpc::series::{Series, Template, Templates};
@@ -103,6 +104,7 @@ impl Deferred {
 pub(super) struct Encoder<'a> {
     header: ResponseHeader,
     backlog: &'a Backlog,
+    buffers: &'a mut Buffers,
     /// The view for which the messages were made, if one of them needs it.
     view: Option<Arc<SharedEngine>>,
     /// The latest list of events.
@@ -114,11 +116,17 @@ pub(super) struct Encoder<'a> {
     fragments: Vec<Fragment>,
 }
 
-impl Encoder<'_> {
-    pub(super) fn new(header: ResponseHeader, backlog: &Backlog, view: Option<SharedEngine>) -> Encoder<'_> {
+impl<'a> Encoder<'a> {
+    pub(super) fn new(
+        header: ResponseHeader,
+        backlog: &'a Backlog,
+        buffers: &'a mut Buffers,
+        view: Option<SharedEngine>,
+    ) -> Encoder<'a> {
         Encoder {
             header,
             backlog,
+            buffers,
             view: view.map(Arc::new),
             list: Arc::default(),
             is_replay: false,
@@ -182,7 +190,7 @@ impl Encoder<'_> {
         for run in [&events[..earlier], &events[earlier..]].into_iter().filter(|run| !run.is_empty()) {
             let needs_view = prev_kv && run.iter().any(|event| event.unread.is_some());
             let view = needs_view.then(|| self.view.as_ref().expect("the hub keeps a view that is needed"));
-            self.fragments.extend(fragments(run, prev_kv, is_replay, view, self.backlog));
+            self.fragments.extend(fragments(run, prev_kv, is_replay, view, self.backlog, self.buffers));
         }
         self.templates = self.take_templates();
         self.list = Arc::clone(events);
@@ -333,6 +341,7 @@ fn fragments(
     is_replay: bool,
     view: Option<&Arc<SharedEngine>>,
     backlog: &Backlog,
+    buffers: &mut Buffers,
 ) -> Vec<Fragment> {
     let response_of = |at: usize| events[if is_replay { events.len() - 1 } else { at }].revision;
     let mut loaded_bytes = 0;
@@ -348,8 +357,7 @@ fn fragments(
     if view.is_none() && length <= backlog.charge_bytes_max() {
         let mut bytes = Vec::with_capacity(length);
         events.iter().for_each(|event| Fields::of(event, prev_kv).encode(&mut bytes));
-        let _charge = backlog.charge(length + (fragments.len() - 1) * TEMPLATE_BYTES);
-        let mut bytes = Bytes::from_owner(Charged { bytes, _charge });
+        let mut bytes = buffers.share(bytes, (fragments.len() - 1) * TEMPLATE_BYTES, backlog);
         let split = |(range, length): (Range<usize>, usize)| Fragment {
             revision: response_of(range.start),
             events: Part::Encoded(bytes.split_to(length)),
@@ -366,15 +374,4 @@ fn fragments(
         Fragment { revision, events: Part::Deferred(Arc::new(deferred)) }
     };
     fragments.into_iter().map(defer).collect()
-}
-
-struct Charged {
-    bytes: Vec<u8>,
-    _charge: Charge,
-}
-
-impl AsRef<[u8]> for Charged {
-    fn as_ref(&self) -> &[u8] {
-        &self.bytes
-    }
 }

@@ -20,6 +20,7 @@ use tonic::Status;
 
 use super::WatchStats;
 use super::backlog::{BACKLOG_POLL, Backlog, Charge};
+use super::buffers::Buffers;
 use super::encode::{Encoder, Part};
 use super::fetcher::{Fetched, Fetcher, Source};
 use super::places::{Places, Taken};
@@ -250,6 +251,7 @@ struct Worker {
 impl Worker {
     async fn run(mut self, mut inbox: mpsc::UnboundedReceiver<(StreamId, Command)>, interval: Duration) {
         let mut commands = Vec::new();
+        let mut buffers = Buffers::default();
         let mut progress_timer = pin!(sleep(interval));
         let mut revision = Revision(0);
         let mut has_more = false;
@@ -298,7 +300,7 @@ impl Worker {
                 self.watchers.notify_progress(&mut self.unencoded);
             }
             self.publish_counters();
-            self.encode_within_backlog(view).await;
+            self.encode_within_backlog(view, &mut buffers).await;
             self.deliver();
             while let Some(fetch) = self.watchers.next_fetch() {
                 let source = self.streams.get_mut(&fetch.stream).and_then(|stream| stream.source.as_mut());
@@ -405,9 +407,9 @@ impl Worker {
     }
 
     /// Encodes the output of the watchers. While the backlog is full, it waits for the streams to send or to end.
-    async fn encode_within_backlog(&mut self, view: Option<SharedEngine>) {
+    async fn encode_within_backlog(&mut self, view: Option<SharedEngine>, buffers: &mut Buffers) {
         let backlog = self.backlog.clone();
-        let mut encoder = Encoder::new(self.member.header(Revision(0)), &backlog, view);
+        let mut encoder = Encoder::new(self.member.header(Revision(0)), &backlog, buffers, view);
         for message in std::mem::take(&mut self.unencoded) {
             while backlog.is_full() {
                 self.deliver();

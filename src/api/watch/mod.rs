@@ -10,6 +10,7 @@
 //! | `fetcher` | brings the hub the events of the groups of a sharded cluster |
 //! | `places` | limits the watchers of the member, and of one connection |
 //! | `backlog` | counts the memory of unsent batches |
+//! | `buffers` | keeps one copy of equal events in those batches |
 //!
 //! # A client that does not read
 //!
@@ -19,6 +20,7 @@
 //! if it keeps a view of the store, for previous values that it has yet to send.
 
 mod backlog;
+mod buffers;
 mod delivery;
 mod encode;
 mod fetcher;

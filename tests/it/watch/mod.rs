@@ -192,7 +192,7 @@ async fn a_stalled_stream_loses_nothing_and_blocks_nothing() {
     let connection = Connection::to(&member).await;
     let mut stalled = connection.watch().await;
     let mut other = connection.watch().await;
-    // Different ranges share no bytes, so a queue of all events would take 320 MiB.
+    // Different ranges share no reading, so a queue of all events could take 320 MiB.
     for at in 0..WATCHERS {
         stalled.create(WatchCreateRequest { range_end: format!("z{at}").into(), ..key("k/") }).await;
     }
@@ -247,28 +247,33 @@ async fn stalled_streams_end_when_they_fill_the_backlog() {
     for at in 0..16 {
         connection.put(&format!("k/{at}"), vec![7; MIB]).await;
     }
+    for at in 0..63 {
+        connection.put(&format!("k/small-{at:02}"), "").await;
+    }
     delete_prefix(&connection).await;
-    // Each stream reads the history by itself and holds 16 MiB, which makes 1 GiB.
+    // Each stream has one more small key than the last, so it shares no bytes and holds 16 MiB. That makes 1 GiB.
     let before = member.metric(MEMORY);
     let mut streams = Vec::new();
-    for _ in 0..64 {
+    for at in 0..64 {
         let mut stream = connection.watch().await;
-        stream.request(CreateRequest(WatchCreateRequest { prev_kv: true, ..prefix(18) })).await;
+        let range_end = format!("k/small-{at:02}").into();
+        stream.request(CreateRequest(WatchCreateRequest { prev_kv: true, range_end, ..prefix(81) })).await;
         streams.push(stream);
         // Requests of different streams arrive in any order, and the first stream must stall before the backlog fills.
         if streams.len() == 1 {
             member.await_metric("etcd_debugging_mvcc_events_total", |count| count == 16).await;
         }
     }
-    member.await_metric("etcd_debugging_mvcc_events_total", |count| count > 16 * 48).await;
+    let of_48_streams_max: u64 = (16..64).map(|small| 16 + small).sum();
+    member.await_metric("etcd_debugging_mvcc_events_total", |count| count > of_48_streams_max).await;
     let growth = member.metric(MEMORY).saturating_sub(before);
     assert!(growth < 600 * MIB as u64, "the member grew by {growth} bytes");
     assert!(streams[0].next().await.created);
     // The stream has half a message, so it is reset.
     assert_reset(streams[0].try_next().await, h2::Reason::INTERNAL_ERROR);
     let mut resumed = connection.watch().await;
-    resumed.create(prefix(18)).await;
-    assert_eq!(resumed.next().await.events.len(), 16);
+    resumed.create(prefix(81)).await;
+    assert_eq!(resumed.next().await.events.len(), 16 + 63);
 }
 
 #[tokio::test]

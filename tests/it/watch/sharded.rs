@@ -58,3 +58,24 @@ async fn watchers_up_to_the_limit_get_more_than_their_credit() {
     }
     member.await_metric(WATCHERS, |count| count == 0).await;
 }
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn one_large_event_for_many_streams_ends_none() {
+    // A copy for each stream would exceed the backlog of 256 MiB.
+    const COUNT: u64 = 300;
+    let (_cluster, member) = single_member("watch-sharded-large", &["--shards", "2"]);
+    let connection = Connection::to(&member).await;
+    connection.put("a", "").await;
+    let mut streams = Vec::new();
+    for _ in 0..COUNT {
+        let mut stream = connection.watch().await;
+        stream.create(key("a")).await;
+        streams.push(stream);
+    }
+    let written = connection.put("a", vec![7; MIB]).await;
+    let sent = r#"grpc_server_msg_sent_total{grpc_type="bidi_stream",grpc_service="etcdserverpb.Watch",grpc_method="Watch"}"#;
+    member.await_metric(sent, |count| count == 2 * COUNT).await;
+    let read = |mut stream| async move { expect_revisions(&mut stream, written..=written).await };
+    tokio::task::JoinSet::from_iter(streams.into_iter().map(read)).join_all().await;
+}
