@@ -64,6 +64,9 @@ priorityClassName: ""
 disruptionBudget:
   enabled: true
 
+# Upgrade even if so many pods are down that the restart of another costs the quorum.
+allowDowntime: false
+
 # How long a pod that is scaled away keeps serving while the quorum needs it. Any other pod stops within seconds.
 terminationGracePeriodSeconds: 3600
 

@@ -20,11 +20,38 @@ resources:
   requests: { storage: {{ quote .Values.storage.size }} }
 {{- end }}
 
+{{/*
+A rollout starts with the last pod, and ignores both the lower pods and the disruption budget. A change of the scale is
+exempt, since it restarts no pod and may be the repair.
+*/}}
+{{- define "dkv.requireQuorum" -}}
+{{- $replicas := int .Values.replicas }}
+{{- $set := lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name }}
+{{- $ready := int (dig "status" "readyReplicas" 0 $set) }}
+{{- $isBareQuorum := and (lt $ready $replicas) (eq $ready (int (add1 (div $replicas 2)))) }}
+{{- if and $isBareQuorum (eq (int (dig "spec" "replicas" 0 $set)) $replicas) (not .Values.allowDowntime) }}
+{{- $last := printf "%s-%d" .Release.Name (sub $replicas 1) }}
+{{- range dig "status" "conditions" list (lookup "v1" "Pod" .Release.Namespace $last) }}
+{{- if and (eq .type "Ready") (eq .status "True") }}
+{{- fail (printf "only %d of %d pods are ready, so a restart of %s would cost the quorum: repair the other pods first, or set allowDowntime=true" $ready $replicas $last) }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- end }}
+
 {{/* What the pod of a member and that of a restore share. The caller continues the list of volumes. */}}
 {{- define "dkv.pod" -}}
-{{- range list .Values.backup.to .Values.restore.from }}
-{{- if and (hasPrefix "/" .) (not $.Values.extraVolumeMounts) (not (and $.Values.backup.claimName (hasPrefix "/backups" .))) }}
-{{- fail (print . " is on no volume: set backup.claimName, and use a path that starts with /backups") }}
+{{- $mounts := .Values.extraVolumeMounts | default list }}
+{{- if .Values.backup.claimName }}
+{{- $mounts = append $mounts (dict "mountPath" "/backups") }}
+{{- end }}
+{{- range $path := list .Values.backup.to .Values.restore.from }}
+{{- $isMounted := false }}
+{{- range $mounts }}
+{{- $isMounted = or $isMounted (hasPrefix (print (clean .mountPath) "/") (print (clean $path) "/")) }}
+{{- end }}
+{{- if and (hasPrefix "/" $path) (not $isMounted) }}
+{{- fail (print $path " is on no volume: set backup.claimName, and use /backups or a path below it") }}
 {{- end }}
 {{- end }}
 {{- if and (or .Values.backup.claimName .Values.backup.secretName) (not (or .Values.backup.to .Values.restore.from)) }}
@@ -49,6 +76,9 @@ volumes:
 
 {{/* What their containers share. The caller may continue the list of mounts. */}}
 {{- define "dkv.container" -}}
+{{- if contains ":" (base .Values.image.repository) }}
+{{- fail "image.repository has a tag or a digest: set image.tag to TAG or TAG@DIGEST instead" }}
+{{- end -}}
 image: {{ print .Values.image.repository ":" (.Values.image.tag | default .Chart.AppVersion) | quote }}
 imagePullPolicy: {{ .Values.image.pullPolicy }}
 {{- with .Values.backup.secretName }}

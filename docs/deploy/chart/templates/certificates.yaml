@@ -64,4 +64,6 @@ spec:
   # Without `server auth`, it cannot act as a member.
   usages: [digital signature, client auth]
   issuerRef: {{ toJson $issuer }}
+{{- else if .Values.tls.certManager.issuerRef }}
+{{- fail "tls.certManager.issuerRef needs tls.certManager.enabled=true" }}
 {{- end }}

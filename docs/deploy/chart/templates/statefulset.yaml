@@ -6,6 +6,7 @@
 {{- fail (print "the restore has not succeeded, so the cluster would start empty: see kubectl logs job/" $name "-restore") }}
 {{- end }}
 {{- end }}
+{{- include "dkv.requireQuorum" . }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:

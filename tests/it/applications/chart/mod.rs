@@ -59,12 +59,20 @@ fn values_that_cannot_work_are_refused() {
         ("replicaCount=5", "replicaCount"),
         ("replicas=10", "replicas"),
         ("backup.to=/backups", "is on no volume"),
+        ("backup.to=/backups2,backup.claimName=c", "is on no volume"),
+        ("backup.to=/backups,extraVolumeMounts[0].mountPath=/ca", "is on no volume"),
+        ("backup.interval=daily", "interval"),
+        ("image.repository=localhost/dkv:0.1.3", "set image.tag"),
+        ("tls.certManager.issuerRef.name=a", "enabled=true"),
         ("backup.secretName=s3", "set backup.to"),
         ("restore.from=monday.backup", "from"),
     ] {
         let error = render(&helm, values).expect_err(values);
         assert!(error.contains(cause), "{error}");
     }
+    let similar =
+        "backup.to=/nfs/dkv,extraVolumeMounts[0].mountPath=/nfs/,image.repository=localhost:5000/dkv";
+    render(&helm, similar).expect("these values can work");
 }
 
 #[test]
@@ -142,13 +150,18 @@ fn pods_survive_a_lost_volume_and_keep_the_quorum_while_they_scale() {
     assert!(second["dkv-0"] != first["dkv-0"] && second["dkv-1"] == first["dkv-1"]);
     pods.assert_value("dkv-0", "first");
 
-    // The only pod that is to stay is down, so the two that terminate are the quorum.
     pods.down.insert("dkv-0");
     pods.put("dkv-1", "second");
     pods.until("the loss is noticed", |pods| {
         let list = pods.ask("dkv-1", "member list --json")?;
         if list.contains(r#""liveness":"dead""#) { Ok(()) } else { Err(list) }
     });
+    let upgrade = "helm upgrade dkv \"$CHART\" --dry-run=server --set image.tag=next";
+    let refusal = pods.until("a refused upgrade", |pods| pods.shell(upgrade).err().ok_or_else(String::new));
+    assert!(refusal.contains("a restart of dkv-2 would cost the quorum"), "{refusal}");
+    pods.succeed(&format!("{upgrade},allowDowntime=true"));
+
+    // The only pod that is to stay is down, so the two that terminate are the quorum.
     pods.scale(1);
     pods.until("a refused removal", |pods| {
         let logs = pods.logs();

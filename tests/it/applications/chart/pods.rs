@@ -84,6 +84,7 @@ impl Pods {
             _turn: turn,
         };
         fs::create_dir(pods.home()).expect("the directory is writable");
+        fs::write(pods.home().join("values.yaml"), "{}").expect("there is space");
         eventually("the namespace", || {
             pods.shell("kubectl label namespace default pod-security.kubernetes.io/enforce=restricted")
         });
@@ -263,6 +264,9 @@ impl Pods {
                 let process = Process::start(name, &mut self.command(pod, arguments)?);
                 let running = Running { pod: pod.clone(), process, is_deleted: false, is_ready: false };
                 self.running.insert(name.to_owned(), running);
+            }
+            None if !items(&pod["status"]["conditions"]).is_empty() => {
+                self.report(pod, json!({ "phase": "Running" }))?;
             }
             Some(Running { is_deleted: false, is_ready: false, .. }) if self.is_ready(pod) => {
                 self.report(
