@@ -29,7 +29,7 @@ pub(crate) enum ClientError {
     #[error("{}{}{}", root_cause(.source), certificate_hint(*.may_need_certificate), port_hint(*.may_be_wrong_port))]
     Transport { source: Status, may_need_certificate: bool, may_be_wrong_port: bool },
     /// A write timed out. It is not retried, because it may have taken effect.
-    #[error("{address} did not answer within {} seconds: the request may have taken effect", request_timeout().as_secs_f64())]
+    #[error("{address} did not answer within {} s: the request may have taken effect", request_timeout().as_secs_f64())]
     OutcomeUnknown { address: String },
 }
 

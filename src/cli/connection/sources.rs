@@ -14,12 +14,17 @@ use super::{FLAGS, connects, find_flag};
 use crate::cli::prompt::Terminal;
 use crate::cli::warn;
 
+/// The flags that name a cluster.
+const NAMING: [&str; 2] = ["context", "endpoints"];
+
 #[derive(Debug, thiserror::Error)]
 pub(super) enum SourceError {
     #[error(transparent)]
     Context(#[from] ContextError),
     #[error("DKV_CONTEXT and DKV_ENDPOINTS both name a cluster: unset one, or pass --context")]
     TwoClusters,
+    #[error("{variable} is empty: set it, or unset it to use context {context}")]
+    Empty { variable: String, context: String },
     #[error("{0} has several lines: save its file with Unix line ends")]
     SeveralLines(String),
     #[error("{0} Correct or unset it, or pass --endpoints or --context")]
@@ -110,11 +115,10 @@ pub(super) fn resolve(given: &Given<'_>, misspelt: &[Misspelt]) -> Result<Additi
     if let Some(flag) = shown.filter(|flag| !given.has(flag)).find(has_lines) {
         return Err(SourceError::SeveralLines(variable(flag)));
     }
-    let naming = ["context", "endpoints"];
-    let is_named = naming.iter().any(|flag| given.has(flag) || variables::value(flag).is_some());
+    let is_named = NAMING.iter().any(|flag| given.has(flag) || variables::value(flag).is_some());
     for found in misspelt {
         // A warning would come too late for a write to the wrong cluster.
-        if !is_named && naming.contains(&found.flag) {
+        if !is_named && NAMING.contains(&found.flag) {
             return Err(SourceError::Misspelt(found.clone()));
         }
         warn(found);
@@ -145,6 +149,13 @@ impl Sources {
             (_, name) => name,
         };
         let contexts = Contexts::load()?;
+        // A script that has failed to fill its variable must not write to the cluster of the current context.
+        if name.is_none()
+            && let Some(context) = contexts.current.clone()
+            && let Some(variable) = NAMING.map(variable).into_iter().find(|it| env::var_os(it).is_some())
+        {
+            return Err(SourceError::Empty { variable, context });
+        }
         let name = name.map(|name| name.to_string_lossy().into_owned());
         let Some(name) = name.or_else(|| contexts.current.clone()) else {
             return Ok(VARIABLES);

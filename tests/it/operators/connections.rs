@@ -56,6 +56,8 @@ fn credentials_go_only_to_the_cluster_that_they_were_set_for() {
         (&format!("context set down --endpoints {down}"), 0, "Saved"),
         ("context use down", 0, "down"),
         ("get k", 1, &down),
+        ("DKV_ENDPOINTS= get k", 2, "DKV_ENDPOINTS is empty"),
+        ("DKV_CONTEXT= get k", 2, "unset it to use context down"),
         ("DKV_CONTEXT=prod DKV_PASSWORD=pw get k", 0, "secret"),
         ("DKV_CONTEXT=down --context prod get k --password pw", 0, "secret"),
         (&format!("DKV_ENDPOINTS={at} DKV_USER=root:pw get k"), 0, "secret"),
@@ -176,7 +178,7 @@ fn a_wrong_port_or_file_and_a_time_limit_are_named() {
     );
 
     let _listener = TcpListener::bind(&silent).expect("the port is free");
-    expect(home, &format!("--command-timeout 1s put k v --endpoints {silent}"), 1, "within 1 seconds");
+    expect(home, &format!("--command-timeout 1s put k v --endpoints {silent}"), 1, "within 1 s:");
     node.refuses("get k --command-timeout 0s", "from 1ms");
     expect(home, "version", 0, env!("CARGO_PKG_VERSION"));
 }
