@@ -14,6 +14,7 @@ use super::recover::RecoverError;
 use crate::client::UserFileError;
 use crate::node::server::ServerError;
 use crate::node::shards::GroupError;
+use crate::node::storage::disk::access_remedy;
 use crate::node::transport::rpc::JoinError;
 use crate::shard::ChangeError;
 use crate::threads::Panic;
@@ -113,7 +114,7 @@ pub(crate) enum ServeError {
     Listen { address: String, source: io::Error },
     #[error("cannot listen on {address} over UDP: {source}")]
     ListenUdp { address: String, source: io::Error },
-    #[error("{}: {source}", directory.display())]
+    #[error("{}: {source}{}", directory.display(), access_remedy(source))]
     Open { directory: PathBuf, source: io::Error },
     #[error("{} is not a dkv data directory (it contains {file:?}): set --data-dir to an empty or new \
              directory", directory.display())]

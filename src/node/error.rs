@@ -5,8 +5,7 @@ use std::io;
 use crate::codec::kv::ApplyError;
 use crate::raft::{EntryId, NodeId};
 
-const REJOIN: &str = "This data directory can no longer be used. To rejoin, run `dkv member add` and start the new member \
-     with an empty data directory, or start it there with --join";
+const REJOIN: &str = "This data directory can no longer be used. To rejoin, start the member with --replace and an empty data directory";
 
 /// The reason why a server failed to start or stopped by itself.
 #[derive(Debug, thiserror::Error)]

@@ -13,7 +13,9 @@ use std::time::{Duration, Instant};
 use prost::bytes::Bytes;
 
 use super::{STOP_POLL, stopping};
-use crate::node::storage::disk::{create_directory_for_owner, create_for_owner, require_space, sync_parent};
+use crate::node::storage::disk::{
+    access_remedy, create_directory_for_owner, create_for_owner, require_space, sync_parent,
+};
 use crate::node::storage::snapshots::{CHUNK_BYTES, Put};
 use crate::threads;
 
@@ -106,16 +108,18 @@ impl Volume {
         data_directory: &Path,
         write: impl FnOnce(Put<'_>) -> io::Result<()>,
     ) -> io::Result<u64> {
+        let explain =
+            |error: io::Error| io::Error::new(error.kind(), format!("{error}{}", access_remedy(&error)));
         let device = self.call("", |directory| {
             // The parent must exist: if it is missing, a volume may not be mounted.
             if !directory.exists() {
                 create_directory_for_owner(directory).and_then(|()| sync_parent(directory))?;
             }
             Ok(directory.metadata()?.dev())
-        })?;
-        let is_shared = device == data_directory.metadata()?.dev();
+        });
+        let is_shared = device.map_err(explain)? == data_directory.metadata()?.dev();
         let unfinished = format!("{name}{UNFINISHED}");
-        let file = self.call(&unfinished, create_for_owner)?;
+        let file = self.call(&unfinished, create_for_owner).map_err(explain)?;
 
         // Even closing a file can hang. So each call takes the file along, and one that fails does not return it.
         let mut open = Some(Writer { file, is_shared, length_bytes: 0, synced_bytes: 0 });

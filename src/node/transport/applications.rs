@@ -27,7 +27,9 @@ pub(super) const REFUSED: u8 = 2;
 /// Why a member does not add a newcomer.
 #[derive(Debug, thiserror::Error)]
 enum Rejection {
-    #[error("the cluster has no leader")]
+    #[error(
+        "the cluster has no leader: start its other members, or see `dkv recover --help` if most are lost"
+    )]
     NoLeader,
     #[error("the cluster did not complete the change of members")]
     Unfinished,

@@ -394,8 +394,7 @@ pub(super) fn compare(all: &[DataDirectory], running: Option<&RunningCluster>, f
         if !is_replica && running.map_or_else(|| directory.was_removed(all), is_out) {
             let reason =
                 format!("the directory belongs to member {member:x}, which was removed from the cluster");
-            let remedy = "Delete the directory. To run a member here again, use `dkv member add` and start \
-                          it with an empty directory";
+            let remedy = "Delete the directory. To run a member here again, start it with --replace";
             findings.push(Finding::new(place, Problem::ForeignDirectory, reason, remedy));
             continue;
         }

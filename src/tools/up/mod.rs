@@ -6,6 +6,7 @@
 
 mod bootstrap;
 mod demo;
+mod error;
 mod readiness;
 pub(crate) mod regions;
 mod spares;
@@ -13,7 +14,7 @@ mod spares;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use std::{env, fs, io, thread};
+use std::{env, fs, thread};
 
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
@@ -23,17 +24,17 @@ use tokio::time::{Instant, timeout, timeout_at};
 use self::bootstrap::{ClusterFile, NAMES_MAX};
 pub(crate) use self::bootstrap::{NODES_MAX, kept_in};
 use self::demo::Demo;
+pub(crate) use self::error::{Error, NoHome};
 use self::spares::{Keeper, Slot, Stage};
 use super::supervisor::ports::{self, MemberPorts};
 pub(crate) use super::supervisor::restart::Change;
 use super::supervisor::restart::{Desired, keep_running};
-use super::supervisor::{self, Engines, MemberFlags, Process, WrongEngineCount};
-use super::{certificates, inspect, mesh};
+use super::supervisor::{self, Engines, MemberFlags, Process};
+use super::{certificates, inspect};
 use crate::client::{ClientTls, Endpoints, Login};
 use crate::node::EngineKind;
 use crate::node::disk::Directory;
 use crate::node::quota;
-use crate::shard::ChangeError;
 
 /// etcd's default client port.
 const DEFAULT_PORT: u16 = 2379;
@@ -74,68 +75,6 @@ pub(crate) struct Options {
     /// The port of the demo page, if there is one. 0 means any free port.
     pub(crate) demo_port: Option<u16>,
 }
-
-/// Why the cluster cannot start or continue.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum Error {
-    #[error(transparent)]
-    NoHome(#[from] NoHome),
-    #[error(transparent)]
-    Engines(#[from] WrongEngineCount),
-    #[error("{}: {source}", path.display())]
-    Io { path: PathBuf, source: io::Error },
-    #[error("{} does not describe a cluster: {source}", path.display())]
-    InvalidClusterFile { path: PathBuf, source: serde_json::Error },
-    #[error(
-        "{} holds a cluster of {nodes} member{}: omit --nodes to restart it, or use another --data for a new cluster. \
-         `dkv member add` prints how to run one more member",
-        path.display(),
-        if *nodes == 1 { "" } else { "s" }
-    )]
-    WrongSize { path: PathBuf, nodes: u16 },
-    #[error("{} holds {}: omit --shards to restart it, or use another --data for a new cluster", path.display(), match shards {
-        Some(count) => format!("a cluster that was created with --shards {count}, whose groups `dkv shard` can change"),
-        None => "an unsharded cluster, which only `dkv snapshot restore --shards` can divide".to_owned(),
-    })]
-    WrongShards { path: PathBuf, shards: Option<u16> },
-    #[error("--shards is too large for these members: {0}")]
-    Shards(#[from] ChangeError),
-    #[error("the cluster in {} is sharded, which --demo does not support: use another --data", path.display())]
-    DemoWithShards { path: PathBuf },
-    #[error("the cluster in {} uses TLS, which --demo does not support: use another --data", path.display())]
-    DemoWithTls { path: PathBuf },
-    #[error("{} has had {NAMES_MAX} members, which is the limit: omit --spares, or use another --data", path.display())]
-    TooManyMembers { path: PathBuf },
-    #[error("member {name} needs port {port}: use another --demo-port")]
-    DemoPortTaken { name: String, port: u16 },
-    #[error("cannot listen on {address}: {source}")]
-    Listen { address: String, source: io::Error },
-    #[error("cannot get random numbers from the operating system: {0}")]
-    Random(getrandom::Error),
-    #[error("cannot start the async runtime: {0}")]
-    Runtime(#[source] io::Error),
-    #[error(transparent)]
-    Certificates(#[from] certificates::Error),
-    #[error(transparent)]
-    Supervisor(#[from] supervisor::Error),
-    #[error("{} holds the regions {}: list them all in --regions, or use another --data", path.display(), regions.join(","))]
-    RegionOmitted { path: PathBuf, regions: Vec<String> },
-    #[error(transparent)]
-    Mesh(#[from] mesh::Error),
-    #[error("no member is left running")]
-    NoMemberLeft,
-}
-
-impl Error {
-    fn io(path: &Path) -> impl FnOnce(io::Error) -> Error + '_ {
-        |source| Error::Io { path: path.to_owned(), source }
-    }
-}
-
-/// There is no default data directory.
-#[derive(Debug, thiserror::Error)]
-#[error("there is no home directory: choose a data directory with --data")]
-pub(crate) struct NoHome;
 
 /// What the user should be told while the cluster runs.
 pub(crate) enum Notice<'a> {
@@ -182,11 +121,20 @@ pub(super) fn data_directory(given: Option<&Path>) -> Result<PathBuf, NoHome> {
 /// Runs the cluster until SIGINT or SIGTERM.
 pub(crate) fn run(options: &Options, notify: &dyn Fn(Notice<'_>)) -> Result<(), Error> {
     let data = data_directory(options.data.as_deref())?;
+    refuse_bootstrap_with_replace(options, &data)?;
     let runtime = runtime()?;
     // The lock on the directory keeps a second `dkv up` from supervising the same members.
     let directory = Directory::take(&data).map_err(Error::io(&data))?;
     let file = ClusterFile::open(&directory, &data, options.nodes, options.shards, notify)?;
     runtime.block_on(Cluster::prepare(options, &data, file, notify)?.supervise(notify))
+}
+
+/// A user who replaces a member expects the old keys, and would take a new cluster for the old one.
+fn refuse_bootstrap_with_replace(options: &Options, data: &Path) -> Result<(), Error> {
+    if options.replace && !kept_in(data).iter().any(|path| bootstrap::holds_member(path)) {
+        return Err(Error::NothingToJoin { path: data.to_owned() });
+    }
+    Ok(())
 }
 
 fn runtime() -> Result<tokio::runtime::Runtime, Error> {

@@ -36,6 +36,7 @@ pub(crate) fn run(
     let mut directories = Vec::new();
     for name in names {
         let path = data.join(name);
+        super::refuse_bootstrap_with_replace(options, &path)?;
         directories.push((name, Directory::take(&path).map_err(Error::io(&path))?, path));
     }
     // A new region must not take the ports of an existing one.

@@ -3,12 +3,15 @@
 use std::fs;
 use std::io::{self, Write};
 use std::net::TcpListener;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::process::Stdio;
 use std::thread;
 
 use crate::kit::etcd::etcd_version;
-use crate::kit::programs::program;
-use crate::kit::{Dkv, Guard, Member, Up, dkv, eventually, free_address, get, parse, port_of, printed, run};
+use crate::kit::programs::{has, program};
+use crate::kit::{
+    DKV, Dkv, Guard, Member, Up, dkv, eventually, free_address, get, parse, port_of, printed, run,
+};
 
 fn peer_tls(directory: &str, name: &str, trusted: &str) -> String {
     format!(
@@ -153,6 +156,30 @@ fn variables_lose_their_quotes_and_comments_and_sizes_have_units() {
 }
 
 #[test]
+fn a_directory_that_the_member_may_not_write_gets_a_remedy() {
+    if !has("setpriv") {
+        return;
+    }
+    let dkv = Dkv::new("first-day-access");
+    let closed = dkv.path("closed");
+    fs::create_dir(&closed).expect("there is space");
+    fs::set_permissions(&closed, PermissionsExt::from_mode(0o500)).expect("the test owns it");
+    let is_root = closed.metadata().expect("it exists").uid() == 0;
+    let clients = free_address();
+    let serve = |flags: &str| {
+        let mut command = program("setpriv");
+        command.args(is_root.then_some("--bounding-set=-dac_override")).current_dir(dkv.path("."));
+        command.args([DKV, "serve", "--listen-client-urls", &clients]).args(flags.split(' '));
+        command
+    };
+    let error = run(&mut serve("--data-dir closed/data")).expect_err("it cannot create the directory");
+    assert!(error.contains("chown -R"), "{error}");
+    let mut member =
+        Member::launch(&mut serve("--data-dir data --backup-to closed --backup-interval 1s"), &clients);
+    member.await_log_parts(&["the backup to", "chown -R"]);
+}
+
+#[test]
 #[ignore = "slow"]
 fn up_announces_a_cluster_that_has_a_leader_and_replaces_a_lost_member() {
     let mut up = Up::start("first-day");
@@ -162,6 +189,8 @@ fn up_announces_a_cluster_that_has_a_leader_and_replaces_a_lost_member() {
     up.dkv(&["put", "key", "value"]);
     up.stop();
     fs::remove_dir_all(up.data.join("n3")).expect("the directory exists");
+    let mut mistyped = dkv(&["up", "--replace", "--ports", &up.port.to_string(), "--data"]);
+    assert!(run(mistyped.arg(up.data.join("typo"))).is_err_and(|error| error.contains("no cluster to join")));
     up.begin_with(up.port, &["--replace"]);
     let mut read = dkv(&["get", "key", "--endpoints", &up.endpoints[2]]);
     assert_eq!(eventually("n3 serves", || run(&mut read)), "key\nvalue\n");

@@ -64,7 +64,7 @@ function uptimeTile(reached) {
   const longest = span(uptime(sorted[0]));
   // Members that start together would take turns as the youngest.
   const hasRestarted = uptime(sorted[0]) - uptime(youngest) > 10;
-  const notes = ['Of the longest-running member', ...caveatsOn(reached, 'uptime_seconds')];
+  const notes = ['Measured on the longest-running member.', ...caveatsOn(reached, 'uptime_seconds')];
   if (hasRestarted) notes.push(`${youngest.name} started ${span(uptime(youngest))} ago.`);
   return { value: longest, tone: '', notes };
 }

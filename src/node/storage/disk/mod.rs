@@ -231,6 +231,19 @@ pub(crate) fn create_directory_for_owner(path: &Path) -> io::Result<()> {
     DirBuilder::new().mode(OWNER_ONLY_DIRECTORY).create(path)
 }
 
+/// The remedy to append to the error of a directory that a member may not use. It is empty for other errors.
+pub(crate) fn access_remedy(error: &io::Error) -> &'static str {
+    match error.kind() {
+        io::ErrorKind::PermissionDenied => {
+            ". Create the directory if it is missing, and give it to the member's user with `chown -R`"
+        }
+        io::ErrorKind::ReadOnlyFilesystem => {
+            ". Under systemd, the directory must be in the unit's ReadWritePaths, and exist when the unit starts"
+        }
+        _ => "",
+    }
+}
+
 /// Makes the directory entry of `path` durable.
 pub(crate) fn sync_parent(path: &Path) -> io::Result<()> {
     let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
