@@ -60,6 +60,8 @@ pub struct Server<R = Raft> {
     linger: Duration,
     /// The feature level at which an earlier run has left entries in the directory.
     earlier_level: Option<FeatureLevel>,
+    /// The peer address that this member tells its peers.
+    advertised: String,
 }
 
 /// Starts the task of an event loop. Dropping the set stops it.
@@ -179,6 +181,7 @@ impl<R: Rules> Server<R> {
             withdrawals,
             linger: settings.pace.election,
             earlier_level,
+            advertised: settings.note.told.clone(),
         })
     }
 
@@ -201,8 +204,18 @@ impl<R: Rules> Server<R> {
         log: impl Fn(Level, &str),
         shutdown: impl Future<Output = ()>,
     ) -> Result<(), ServerError> {
-        let Server { client, group, spawn, mut events, admission, guard, withdrawals, linger, earlier_level } =
-            self;
+        let Server {
+            client,
+            group,
+            spawn,
+            mut events,
+            admission,
+            guard,
+            withdrawals,
+            linger,
+            earlier_level,
+            advertised,
+        } = self;
         let (mut task, driver) = match spawn {
             Some(spawn) => (spawn(group), None),
             None => (JoinSet::new(), Some(group)),
@@ -228,7 +241,7 @@ impl<R: Rules> Server<R> {
             never = warnings::log_quota(&client, &log) => never,
             never = warnings::log_stalls(&client, &log) => never,
             never = warnings::log_slowness(&client, &log) => never,
-            never = event_log::watch(&client, &log) => never,
+            never = event_log::watch(&client, &advertised, &log) => never,
             never = guard.run(client.poll_interval(CHECK_INTERVAL)) => never,
             never = follow_level(&client, earlier_level, &admission, &log) => never,
             never = client.keep_catching_up() => never,

@@ -193,6 +193,13 @@ impl Metrics {
         self.connections.lock().expect("the lock is not poisoned").get(&member).copied().unwrap_or_default()
     }
 
+    /// Whether a peer has accepted this member's connection, although no peer has ever sent it a packet.
+    pub(crate) fn has_only_outgoing_connections(&self) -> bool {
+        let has_received = self.traffic().values().any(|traffic| traffic.received_bytes.get() > 0);
+        let connections = self.connections.lock().expect("the lock is not poisoned");
+        !has_received && connections.values().any(|history| history.is_up)
+    }
+
     /// Counts a proposal. Dropping the returned guard counts its end.
     pub(crate) fn begin_proposal(&self) -> Proposal<'_> {
         self.proposals.add(1);

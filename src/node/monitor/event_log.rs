@@ -43,6 +43,8 @@ struct ClusterState {
     leader: Option<NodeId>,
     /// There has been no leader for [`SILENCE`].
     lacks_leader: bool,
+    /// This member's peer address, if it lacks a leader and its peers seem unable to reach it.
+    unreached_address: Option<String>,
     /// Each member's name, and whether it votes.
     members: BTreeMap<NodeId, (String, bool)>,
     /// The followers, if this member leads.
@@ -58,14 +60,14 @@ struct LastContact {
     polled: Instant,
 }
 
-/// Logs the changes in this server's cluster.
-pub(crate) async fn watch<N>(client: &Client, log: &impl Fn(Level, &str)) -> N {
+/// Logs the changes in this server's cluster. `advertised` is the server's peer address.
+pub(crate) async fn watch<N>(client: &Client, advertised: &str, log: &impl Fn(Level, &str)) -> N {
     let now = Instant::now();
     let mut heard = LastContact { members: BTreeMap::new(), leader: now, polled: now };
     let mut before = ClusterState::default();
     let mut contact = client.contact_changes();
     loop {
-        let now = poll(client, &mut heard).await;
+        let now = poll(client, advertised, &mut heard).await;
         now.changes_since(&before).into_iter().for_each(|(level, line)| log(level, &line));
         before = now;
         tokio::select! {
@@ -76,7 +78,7 @@ pub(crate) async fn watch<N>(client: &Client, log: &impl Fn(Level, &str)) -> N {
     }
 }
 
-async fn poll(client: &Client, heard: &mut LastContact) -> ClusterState {
+async fn poll(client: &Client, advertised: &str, heard: &mut LastContact) -> ClusterState {
     let RaftStatus { id: own, term, leader, .. } = *client.raft_status();
     let now = Instant::now();
     // Whoever was paused himself has missed everybody, and nobody is to blame.
@@ -110,11 +112,15 @@ async fn poll(client: &Client, heard: &mut LastContact) -> ClusterState {
         };
         (member, link)
     });
+    let lacks_leader = heard.leader.elapsed() >= SILENCE;
+    // Only the peers see their connections fail, and the operator reads the log of the member that does not serve.
+    let is_unreached = lacks_leader && client.metrics().has_only_outgoing_connections();
     ClusterState {
         own,
         term,
         leader,
-        lacks_leader: heard.leader.elapsed() >= SILENCE,
+        lacks_leader,
+        unreached_address: is_unreached.then(|| advertised.to_owned()),
         links: links.collect(),
         checkpoint,
         members: client.members().into_iter().map(name).collect(),
@@ -145,6 +151,13 @@ impl ClusterState {
         }
         if self.lacks_leader && !before.lacks_leader {
             let line = "no leader: writes and linearizable reads fail until one is elected".to_owned();
+            lines.push((Level::WARN, line));
+        }
+        if let (None, Some(address)) = (&before.unreached_address, &self.unreached_address) {
+            let line = format!(
+                "this member reaches its peers, but has received nothing from them: check that they can reach its peer \
+                 address {address}, and see their logs"
+            );
             lines.push((Level::WARN, line));
         }
         for (id, (_, votes)) in &self.members {
@@ -195,6 +208,11 @@ mod tests {
     fn changes_are_logged_once() {
         let with = |state: ClusterState, link| ClusterState { links: [(NodeId(2), link)].into(), ..state };
         let both = [(1, true), (2, true)];
+        let unreached = ClusterState {
+            lacks_leader: true,
+            unreached_address: Some("a:1".to_owned()),
+            ..state(None, 9, &both)
+        };
         let story = [
             (state(None, 0, &both), vec![]),
             (state(Some(2), 1, &both), vec!["following leader n2 in term 1"]),
@@ -204,6 +222,14 @@ mod tests {
                 ClusterState { lacks_leader: true, ..state(None, 9, &both) },
                 vec!["no leader: writes and linearizable reads fail until one is elected"],
             ),
+            (
+                unreached.clone(),
+                vec![
+                    "this member reaches its peers, but has received nothing from them: check that they can reach its \
+                     peer address a:1, and see their logs",
+                ],
+            ),
+            (unreached, vec![]),
             (with(state(Some(1), 10, &both), Link::Healthy), vec!["became leader in term 10"]),
             (with(state(Some(1), 10, &both), Link::Silent), vec!["n2 is not responding"]),
             (

@@ -65,6 +65,29 @@ fn each_unreachable_peer_is_logged_once_with_its_cause() {
 }
 
 #[test]
+#[ignore = "slow"]
+fn a_member_that_its_peers_cannot_reach_is_told_so() {
+    let dkv = Dkv::new("first-day-unreached");
+    let [seed, wrong_for_founder, wrong_for_joiner] = [(); 3].map(|()| free_address());
+    let cluster = format!("--initial-cluster a={seed},b={},c={wrong_for_founder}", free_address());
+    let a = dkv.serve("a", &cluster, &[]);
+    let _b = dkv.serve("b", &cluster, &[]);
+    dkv.retry(&a, "config set open-join on");
+
+    let replace = format!("--replace --join {seed} --initial-advertise-peer-urls {wrong_for_joiner}");
+    for (directory, flags, address) in
+        [("founder", &cluster, &wrong_for_founder), ("joiner", &replace, &wrong_for_joiner)]
+    {
+        let clients = free_address();
+        let listen = format!("--listen-peer-urls {} --listen-client-urls {clients}", free_address());
+        let line = format!("serve --name c --data-dir {directory} {flags} {listen}");
+        Member::spawn(&mut dkv.command(&line), &clients)
+            .await_log_parts(&["has received nothing from them", address]);
+    }
+    assert!(!dkv.log("a").contains("has received nothing"), "{}", dkv.log("a"));
+}
+
+#[test]
 fn a_joiner_from_another_ca_is_told_so() {
     let dkv = Dkv::new("first-day-ca");
     dkv.succeed("cert --directory ours a=127.0.0.1");
