@@ -59,6 +59,8 @@ fn systemd_accepts_the_unit() {
     };
     let unit = read("docs/deploy/dkv.service").replace("/usr/local/bin/dkv", DKV);
     assert_eq!(complaints(&unit), "");
+    // With either setting, systemd deletes at each stop what the member wrote to /tmp.
+    assert!(!unit.contains("PrivateTmp=") && !unit.contains("DynamicUser="));
     assert_ne!(complaints(&unit.replace("Type=notify", "Type=notified")), "");
 }
 
