@@ -41,6 +41,15 @@ impl RaftStatus {
         }
     }
 
+    /// Whether this member votes, and its promotion is complete.
+    ///
+    /// A promotion begins with a joint configuration, which also needs a majority of the old voters. Until that ends,
+    /// the new vote does not make up for the loss of another member.
+    pub(crate) fn is_full_voter(&self) -> bool {
+        let Configuration { voters, outgoing, .. } = &self.configuration;
+        outgoing.as_ref().unwrap_or(voters).contains(&self.id)
+    }
+
     /// Whether this is still the node's status. Allocates nothing.
     pub(super) fn describes<R: Rules>(&self, node: &Node<Bytes, R>) -> bool {
         let RaftStatus { id: _, term, leader, last, commit, configuration } = self;
@@ -121,5 +130,35 @@ impl Status {
             configuration: node.configuration().clone(),
             followers: followers.collect(),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn full_voters(configuration: &Configuration) -> Vec<u64> {
+        let status = |id| RaftStatus {
+            id: NodeId(id),
+            term: Term(1),
+            leader: None,
+            last: Index::ZERO,
+            commit: Index::ZERO,
+            configuration: configuration.clone(),
+        };
+        (1..=3).filter(|id| status(*id).is_full_voter()).collect()
+    }
+
+    #[test]
+    fn a_promotion_is_complete_only_after_the_joint_configuration() {
+        let old =
+            Configuration { learners: [NodeId(3)].into(), ..Configuration::of_voters([1, 2].map(NodeId)) };
+        let joint = Configuration {
+            outgoing: Some(old.voters.clone()),
+            ..Configuration::of_voters([1, 2, 3].map(NodeId))
+        };
+        assert_eq!(full_voters(&old), [1, 2]);
+        assert_eq!(full_voters(&joint), [1, 2]);
+        assert_eq!(full_voters(&joint.after_joint()), [1, 2, 3]);
     }
 }

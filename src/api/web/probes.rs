@@ -229,7 +229,7 @@ impl Check {
                 Ok(read) => read.map(drop).map_err(CheckError::Read),
                 Err(_) => Err(CheckError::Timeout),
             },
-            Check::NonLearner if status.configuration.is_voter(status.id) => Ok(()),
+            Check::NonLearner if status.is_full_voter() => Ok(()),
             Check::NonLearner => Err(CheckError::Learner),
             Check::Progress => client.stalls().pop().map_or(Ok(()), |stall| Err(CheckError::Stalled(stall))),
             Check::SnapshotTransfer => {

@@ -21,6 +21,13 @@ impl Client {
         self.published.roster.latest().value.list(&self.config.initial_members)
     }
 
+    /// Like [`members`](Client::members), but returns `None` in the moment in which the list is newer than the view.
+    pub(crate) fn members_of_view(&self) -> Option<Vec<Listed>> {
+        let roster = self.published.roster.latest();
+        let is_in_view = roster.version <= self.published.view.latest().version;
+        is_in_view.then(|| roster.value.list(&self.config.initial_members))
+    }
+
     /// Lists the members with a linearizable read.
     ///
     /// # Errors

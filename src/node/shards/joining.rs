@@ -46,12 +46,18 @@ impl Shards {
     }
 
     fn votes_everywhere(&self) -> Option<bool> {
-        let own = self.meta.raft_status().id;
-        let listed = self.meta.members().into_iter().find(|listed| listed.id == own)?;
+        let status = self.meta.raft_status();
+        let own = status.id;
+        // A map from before this member was added would have no vacancy for it.
+        let listed = self.meta.members_of_view()?.into_iter().find(|listed| listed.id == own)?;
         if listed.is_learner {
             return Some(!listed.note.is_to_vote);
         }
-        let votes = |group: GroupId| self.replica(group).is_some_and(|client| client.role().is_voter);
+        if !status.is_full_voter() {
+            return Some(false);
+        }
+        let votes =
+            |group: GroupId| self.replica(group).is_some_and(|client| client.raft_status().is_full_voter());
         let map = self.reload_map()?;
         Some(match map.groups_at(own).next() {
             Some(_) => map.groups_at(own).all(votes),
