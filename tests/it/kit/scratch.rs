@@ -42,15 +42,24 @@ impl Scratch {
 impl Drop for Scratch {
     /// A test that fails prints the end of each log, since a rare failure may not recur.
     fn drop(&mut self) {
-        let paths = fs::read_dir(&self.0).into_iter().flatten().flatten().map(|entry| entry.path());
-        for path in
-            paths.filter(|path| thread::panicking() && path.extension().is_some_and(|end| end == "log"))
-        {
+        if thread::panicking() {
+            print_logs(&self.0);
+        }
+        drop(fs::remove_dir_all(&self.0));
+    }
+}
+
+/// Prints the last lines of each log in a directory and its subdirectories.
+fn print_logs(directory: &Path) {
+    for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
+        let path = entry.path();
+        if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+            print_logs(&path);
+        } else if path.extension().is_some_and(|end| end == "log") {
             let text = fs::read_to_string(&path).unwrap_or_default();
             let lines: Vec<_> = text.lines().collect();
             eprintln!("--- {}\n{}", path.display(), lines[lines.len().saturating_sub(20)..].join("\n"));
         }
-        drop(fs::remove_dir_all(&self.0));
     }
 }
 
