@@ -20,6 +20,9 @@ use crate::proto::Member;
 use crate::tools::proxy::LinkFaults;
 use crate::tools::supervisor;
 
+/// The value of `dead-after` while a spare starts. The harness gives up on that spare sooner.
+const DEAD_AFTER_DURING_START: Duration = Duration::from_secs(600);
+
 /// The settings of a run with spares.
 #[derive(Clone, Copy)]
 pub(crate) struct Spares {
@@ -51,7 +54,7 @@ impl Nemesis<'_> {
     pub(super) async fn start_spares(&mut self) -> Result<(), Error> {
         let Some(Spares { count, dead_after }) = self.spares else { return Ok(()) };
         self.configure("open-join", "on").await?;
-        self.configure("dead-after", &format!("{}s", dead_after.as_secs())).await?;
+        self.set_dead_after(dead_after).await?;
         self.configure("auto-replace", "on").await?;
         for slot in (self.members.voters()..).take(count) {
             self.add_spare(slot).await?;
@@ -81,8 +84,15 @@ impl Nemesis<'_> {
         }
     }
 
-    /// Starts a spare in a free slot, and waits until the cluster lists it.
+    async fn set_dead_after(&mut self, dead_after: Duration) -> Result<(), Error> {
+        self.configure("dead-after", &format!("{}s", dead_after.as_secs())).await
+    }
+
+    /// Starts a spare in a free slot, and waits until it has announced itself.
     async fn add_spare(&mut self, slot: usize) -> Result<(), Error> {
+        // A spare is added first, and is then silent while it creates its log. On a busy disk that takes longer than
+        // the run's `dead-after`, and the leader would be right to evict it.
+        self.set_dead_after(DEAD_AFTER_DURING_START).await?;
         self.members.prepare_spare(slot);
         self.members.install(slot, Release::New)?;
         self.members.start(slot).await?;
@@ -90,7 +100,14 @@ impl Nemesis<'_> {
         let find = |listed: &[Member]| Some(listed.iter().find(|member| member.peer_urls.contains(&url))?.id);
         let id = self.watch_list(self.name(slot), "added", find).await?;
         self.members.assign(slot, id, self.proxy);
-        Ok(())
+
+        // Only the spare can put its name into the list, so the name shows that its packets reach the leader.
+        let is_named = |member: &Member| member.id == id && !member.name.is_empty();
+        self.watch_list(self.name(slot), "listed by name", |listed| {
+            listed.iter().any(is_named).then_some(())
+        })
+        .await?;
+        self.set_dead_after(self.dead_after()).await
     }
 
     /// Checks the member list again and again, until `find` returns a value for it. Reports after a timeout that the

@@ -2,7 +2,7 @@
 //!
 //! The protocol bugs come from `models/src/bugs`. The disk bug `syncs-later` reports a sync before the
 //! data is written. The kernel keeps the writes of a killed process, so that disk buffers them in its own
-//! memory in order to lose them.
+//! memory in order to lose them. `slow-spare` is not a bug: it delays the start of a spare, as a busy disk does.
 
 use std::collections::VecDeque;
 use std::ffi::OsString;
@@ -22,6 +22,9 @@ use crate::kit::programs;
 /// The environment variables with the name of the bug and the member's arguments.
 const BUG: &str = "PLANTED_MISTAKE";
 const ARGUMENTS: &str = "PLANTED_ARGUMENTS";
+
+/// Longer than gossip (2 s) and the shortest `--dead-after` (3 s) take together.
+const SLOW_START: Duration = Duration::from_secs(8);
 
 /// Writes a program to `folder` that runs like `dkv serve`, with `bug` injected.
 pub(super) fn program_with(bug: &str, folder: &Path) -> PathBuf {
@@ -52,6 +55,15 @@ fn serves_with_a_mistake() {
     let arguments: Vec<OsString> = arguments.split(' ').skip(1).map(OsString::from).collect();
     let status = if bug == "syncs-later" {
         serve_by::<Raft, _>(arguments, LyingDisk)
+    } else if bug == "slow-spare" {
+        let is_spare = arguments.iter().any(|argument| argument == "--spare");
+        // By the time of this call the cluster has added the spare, but has had no packet from it.
+        serve_by::<Raft, _>(arguments, move |directory| {
+            if is_spare {
+                thread::sleep(SLOW_START);
+            }
+            directory
+        })
     } else {
         let known = Bug::from_name(&bug).unwrap_or_else(|| panic!("there is no bug {bug}"));
         inject_everywhere(known).expect("no other bug is injected");

@@ -159,6 +159,18 @@ fn spares_replace_every_voter_over_lossy_quic() {
     assert!(!out.join("certs").exists(), "the certificates are removed too");
 }
 
+#[test]
+#[ignore = "slow"]
+fn a_spare_may_take_longer_than_dead_after_to_start() {
+    let scratch = Scratch::new("torture-slow-spare");
+    let server = program_with("slow-spare", scratch.path());
+    let flags = "--seed 1 --minutes 0.02 --clients 2 --spares 1 --dead-after 3 --faults slow --server";
+    let mut arguments: Vec<_> = flags.split(' ').collect();
+    arguments.push(server.to_str().expect("the path is UTF-8"));
+    let (status, summary) = torture(&scratch.join("out"), &arguments);
+    assert_eq!(status, Some(0), "{summary}");
+}
+
 /// A script that caps the feature level simulates release 0.1.0, which `.ci/nightly upgrade` builds.
 #[test]
 #[ignore = "slow"]
