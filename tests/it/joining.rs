@@ -160,7 +160,8 @@ fn datagrams_that_are_not_a_peers_are_dropped_and_counted() {
     let dkv = Dkv::new("joining-datagrams");
     dkv.succeed("cert all=127.0.0.1");
     let peer = free_port();
-    let member = spawn(&dkv, "a", peer, &format!("--bootstrap-expect 1 {} {QUIC}", seeds(&[peer])));
+    // A seed would connect to itself. If that connection timed out during a slow start, its reset would count as stray.
+    let member = spawn(&dkv, "a", peer, &format!("--initial-cluster default=127.0.0.1:{peer} {QUIC}"));
     member.ask(&dkv, "put before 1");
     let socket = UdpSocket::bind("127.0.0.1:0").expect("there is a free port");
     for (reason, datagram) in
