@@ -106,3 +106,5 @@ pub use rules::{Rules, Shipped, Verdict};
 pub use session::{Answer, Session, SessionChange, Sessions};
 pub use store::{SESSION_TTL_ENTRIES, Store};
 pub use tree::Tree;
+#[cfg(feature = "server")]
+pub(crate) use tree::{common as common_prefix_bytes, head as key_head};

@@ -67,6 +67,21 @@ pub(crate) fn is_renewal(bytes: &[u8]) -> bool {
     bytes.starts_with(&[VERSION, 6])
 }
 
+/// The key of a put, or of the first compare of a transaction. The rest of the command is not checked.
+#[cfg(feature = "server")]
+pub(crate) fn first_key(bytes: &Bytes) -> Option<Bytes> {
+    let offset = match **bytes {
+        [VERSION, 1, ..] => 2,
+        // After the count of compares, every kind of range has a tag and then its first key.
+        [VERSION, 2, a, b, c, d, ..] if [a, b, c, d] != [0; 4] => 7,
+        _ => return borrowed_put(bytes).map(|(_, put)| bytes.slice(put.key.start..put.key.end)),
+    };
+    let mut reader = Reader::new(bytes);
+    reader.take(offset).ok()?;
+    let length = reader.bytes().ok()?.len();
+    Some(bytes.slice(reader.offset() - length..reader.offset()))
+}
+
 /// Consumes the version if it is 2, and returns whether it was.
 fn take_version(reader: &mut Reader<'_>) -> bool {
     reader.clone().u8() == Ok(VERSION) && reader.u8().is_ok()
@@ -270,5 +285,35 @@ wire_variants! {
         1 => RemoveQuota { 0: prefix };
         2 => SetRate { 0: limit };
         3 => RemoveRate { 0: principal };
+    }
+}
+
+#[cfg(all(test, feature = "server"))]
+mod tests {
+    use super::*;
+    use crate::codec::to_bytes;
+    use crate::kv::{Compare, KeyRange, Relation, Target};
+
+    #[test]
+    fn the_first_key_is_that_of_the_put_or_of_the_first_compare() {
+        let put = || Put::new("key", "value");
+        let txn = |keys: Option<KeyRange>| {
+            let compare = |keys| Compare { keys, relation: Relation::Equal, target: Target::Version(0) };
+            let compares = Vec::from_iter(keys.map(compare));
+            Command::Txn(Txn { compares, then: vec![Op::Put(put())], otherwise: Vec::new() })
+        };
+        let commands = [
+            (kv::Command::new(kv::Op::Put(put())).into(), Some("key")),
+            (Command::Put(put()), Some("key")),
+            (txn(Some(KeyRange::One("one".into()))), Some("one")),
+            (txn(Some(KeyRange::Between("from".into(), "until".into()))), Some("from")),
+            (txn(None), None),
+            (Command::Tick(1), None),
+        ];
+        for (command, expected) in commands {
+            let bytes = Bytes::from(to_bytes(&command));
+            assert_eq!(first_key(&bytes), expected.map(Bytes::from), "{command:?}");
+            assert_eq!(first_key(&bytes.slice(0..7)), None);
+        }
     }
 }

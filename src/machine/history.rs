@@ -13,6 +13,8 @@
 //!
 //! `R` holds the rules that a checker replaces to inject a bug.
 
+#[cfg(feature = "server")]
+use alloc::borrow::Cow;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::iter;
@@ -93,6 +95,50 @@ fn past_key(mut escaped: Vec<u8>, id: ChangeId) -> Key {
 #[cfg(feature = "server")]
 pub(crate) fn key_of_past(row_key: &[u8]) -> Key {
     unescape(ChangeId::split(row_key).0)
+}
+
+/// Splits the key of a row in `Past` into the record's key and the encoded change.
+///
+/// It also splits any other bytes, such as the bound of a range. A row then compares with those bytes as its two parts
+/// compare with the result.
+#[cfg(feature = "server")]
+pub(crate) fn split_past_key(row_key: &[u8]) -> (Cow<'_, [u8]>, &[u8]) {
+    let until_zero = |bytes: &[u8]| bytes.iter().position(|byte| *byte == 0).unwrap_or(bytes.len());
+    let (first, mut rest) = row_key.split_at(until_zero(row_key));
+    let mut key = Cow::Borrowed(first);
+    loop {
+        match rest {
+            [0, 0, change @ ..] => return (key, change),
+            [0, 255, more @ ..] => {
+                let (part, after) = more.split_at(until_zero(more));
+                key.to_mut().push(0);
+                key.to_mut().extend_from_slice(part);
+                rest = after;
+            }
+            // These bytes follow all rows of the key, and precede those of its successor.
+            [0, _, ..] => {
+                key.to_mut().push(0);
+                return (key, &[]);
+            }
+            // These bytes precede all rows of the key.
+            _ => return (key, &[]),
+        }
+    }
+}
+
+/// The inverse of [`split_past_key`], for the key of a row.
+#[cfg(feature = "server")]
+pub(crate) fn join_past_key(key: &[u8], change: &[u8]) -> Key {
+    let mut row_key = escape(key);
+    row_key.extend_from_slice(change);
+    row_key.as_slice().into()
+}
+
+/// Whether [`escape`] can have produced these bytes.
+pub(super) fn is_escaped(bytes: &[u8]) -> bool {
+    let Some(content) = bytes.strip_suffix(&[0, 0]) else { return false };
+    let mut after_zeros = content.split(|byte| *byte == 0).skip(1);
+    after_zeros.all(|part| part.first() == Some(&255))
 }
 
 /// The replaced records of the keys with a prefix, as far as they are not compacted.

@@ -72,6 +72,8 @@ use core::marker::PhantomData;
 
 pub use self::auth_error::AuthError;
 pub use self::check::check_txn;
+#[cfg(feature = "server")]
+pub(crate) use self::codec::first_key;
 pub(crate) use self::codec::{Decoded, is_renewal, raised_level, read_lease_command};
 #[cfg(feature = "server")]
 pub(crate) use self::command::txn_bytes;
@@ -90,7 +92,7 @@ pub(crate) use self::history::{ChangeId, changes};
 pub use self::history::{Event, count_at, range_at, read_at};
 pub(crate) use self::history::{Visit, index_at, returned_keys_max, visits_at};
 #[cfg(feature = "server")]
-pub(crate) use self::history::{key_of_past, old_versions};
+pub(crate) use self::history::{join_past_key, key_of_past, old_versions, split_past_key};
 pub use self::index::{IndexRow, Reference};
 pub(crate) use self::index::{Indexed, Value, verdict};
 pub use self::leases::{Lease, LeaseChange, TICK, TTL_SECONDS_MAX};

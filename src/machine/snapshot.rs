@@ -18,7 +18,7 @@ pub(super) mod rewrite;
 
 use alloc::vec::Vec;
 
-use super::history::{ChangeId, is_obsolete};
+use super::history::{ChangeId, is_escaped, is_obsolete};
 use super::leases::ID_BYTES;
 use super::meta::{self, Level, Meta};
 use super::rules::Rules;
@@ -284,7 +284,7 @@ fn is_row_key(table: Table, key: &[u8]) -> bool {
     match table {
         Table::Meta => key.starts_with(meta::KEY),
         Table::Events => key.len() == ChangeId::BYTES,
-        Table::Past => key.len() > ChangeId::BYTES && ChangeId::split(key).0.ends_with(&[0, 0]),
+        Table::Past => key.len() > ChangeId::BYTES && is_escaped(ChangeId::split(key).0),
         Table::Leases => key.len() == ID_BYTES,
         Table::Leased => key.len() >= ID_BYTES,
         Table::Stamps | Table::Feed => true,

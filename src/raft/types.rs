@@ -164,7 +164,8 @@ impl Command for Bytes {
 
 impl Default for Bytes {
     fn default() -> Bytes {
-        Bytes::of(Arc::from(&[][..]))
+        // The default of an `Arc` of a slice allocates nothing.
+        Bytes::of(Arc::default())
     }
 }
 

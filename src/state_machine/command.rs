@@ -15,6 +15,8 @@ use crate::auth::{self, Caller};
 use crate::codec::DecodeError;
 use crate::machine::Decoded;
 use crate::raft::Bytes;
+#[cfg(feature = "server")]
+use crate::raft::{Entry, Payload};
 use crate::{geo, shard, takeover};
 
 /// A command of any part, without its wrappers.
@@ -42,6 +44,13 @@ impl Command<'_> {
 /// and one that comes early is refused.
 pub(crate) fn keeps_order(entry: &[u8]) -> bool {
     (geo::is_command(entry) && !geo::is_write(entry)) || takeover::is_command(entry)
+}
+
+/// The key that an entry looks up first, if it is a put or a transaction with a compare. This decodes no value.
+#[cfg(feature = "server")]
+pub(crate) fn first_key(entry: &Entry<Bytes>) -> Option<Bytes> {
+    let Payload::Command(command) = &entry.payload else { return None };
+    crate::machine::first_key(&Envelope::open(command).body)
 }
 
 /// An encoded command, and what its wrappers say about it.

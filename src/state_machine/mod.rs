@@ -34,6 +34,8 @@ use alloc::vec::Vec;
 
 use self::authorize::authorize;
 pub use self::authorize::{authorize_entry, need_of_query};
+#[cfg(feature = "server")]
+pub(crate) use self::command::first_key;
 pub(crate) use self::command::{Command, Envelope, keeps_order};
 pub use self::proposal::Proposal;
 pub use self::response::Response;

@@ -42,7 +42,8 @@ use core::fmt;
 use core::hash::{Hash, Hasher};
 use core::ops::Bound;
 
-use self::node::{FULL, Node, common, head};
+use self::node::{FULL, Node};
+pub(crate) use self::node::{common, head};
 use super::key::Key;
 
 /// Up to this many entries a node looks for a neighbour that can take them.

@@ -29,18 +29,17 @@ pub(super) struct Node {
 
 /// The eight bytes of a key after its first `prefix`, as a number.
 #[inline]
-pub(super) fn head(key: &[u8], prefix: usize) -> u64 {
+pub(crate) fn head(key: &[u8], prefix: usize) -> u64 {
     let rest = &key[prefix..];
     if let Some(eight) = rest.first_chunk() {
         return u64::from_be_bytes(*eight);
     }
-    let mut padded = [0; 8];
-    padded[..rest.len()].copy_from_slice(rest);
-    u64::from_be_bytes(padded)
+    // A copy of unknown length would be a call.
+    rest.iter().enumerate().fold(0, |head, (at, byte)| head | u64::from(*byte) << (56 - 8 * at))
 }
 
 /// How many bytes two keys have in common at their beginning.
-pub(super) fn common(a: &[u8], b: &[u8]) -> usize {
+pub(crate) fn common(a: &[u8], b: &[u8]) -> usize {
     a.iter().zip(b).take_while(|(a, b)| a == b).count()
 }
 

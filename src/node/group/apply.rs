@@ -73,6 +73,10 @@ pub(super) struct StoreChannels {
     pub(super) accepted: Accepted<StoredEngine>,
 }
 
+fn entries_of(work: &ApplyWork) -> &[Entry<Bytes>] {
+    if let ApplyWork::Entries { entries, .. } = work { entries } else { &[] }
+}
+
 /// The executor of a server's apply loop.
 pub(super) struct Applier<D: Disk, F> {
     pub(super) stores: Arc<Stores>,
@@ -121,6 +125,7 @@ impl<D: Disk, F: DiskFile> Applier<D, F> {
             for base in bases.drain(..) {
                 apply.flushed(base);
             }
+            apply.machine().engine().prefetch(batch.iter().flat_map(entries_of));
             for work in batch.drain(..) {
                 apply.push(work);
             }

@@ -12,10 +12,9 @@
 use std::io;
 use std::sync::Arc;
 
-use imbl::OrdMap;
-
 use super::base::Base;
 use super::layer::{prefix, split, stored_key};
+use super::map::Map;
 use super::store::Write;
 use crate::checkpoint::values::{Space, Values};
 use crate::codec::{DecodeError, Reader, Wire, Writer, kv};
@@ -75,7 +74,7 @@ pub(super) struct Head {
     pub(super) counts: Counts,
     pub(super) values: Values,
     /// A copy of the `Meta` table, which every request reads.
-    pub(super) meta: OrdMap<Key, Row>,
+    pub(super) meta: Map<Option<Row>>,
 }
 
 impl Head {
@@ -83,11 +82,23 @@ impl Head {
     pub(super) fn new(replicated: Replicated) -> Head {
         let usage = Usage::default();
         let counts = Counts::of([].into_iter());
-        Head { replicated, usage, keys: 0, leases: 0, counts, values: Values::default(), meta: OrdMap::new() }
+        Head {
+            replicated,
+            usage,
+            keys: 0,
+            leases: 0,
+            counts,
+            values: Values::default(),
+            meta: Map::default(),
+        }
     }
 
     pub(super) fn level(&self) -> Level {
-        Meta::level_of(|key| self.meta.get(key))
+        Meta::level_of(|key| self.meta_row(key))
+    }
+
+    pub(super) fn meta_row(&self, key: &[u8]) -> Option<&Row> {
+        self.meta.get(key).and_then(|(_, row)| row.as_ref())
     }
 
     /// Appends the rows of this head to a batch. `stored` are the counts that the store has.
@@ -157,7 +168,11 @@ impl Head {
         let buckets = rows(BUCKETS).map(|row| row.map(|(start, row)| (start, row.words[0] as u32)));
         let counts = Counts::from_buckets(buckets.collect::<Result<_, _>>()?);
         let counts = counts.ok_or_else(|| io::Error::other("the counts of its keys are missing"))?;
-        let meta = rows(prefix(Space::Table(Table::Meta))).collect::<Result<_, _>>()?;
+        let mut meta = Map::default();
+        for found in rows(prefix(Space::Table(Table::Meta))) {
+            let (key, row) = found?;
+            meta.set(&key, Some(row));
+        }
         let usage = Usage { live_bytes, history_bytes };
         Ok(Some((Head { replicated, usage, keys, leases, counts, values, meta }, origin)))
     }

@@ -14,6 +14,11 @@ const CHANGE_OVERHEAD_BYTES: usize = 160;
 /// The number of spaces.
 pub(super) const SPACES: u8 = 2 + Table::ALL.len() as u8;
 
+/// All spaces, in the order of a store.
+pub(super) fn spaces() -> impl Iterator<Item = Space> {
+    [Space::Live].into_iter().chain(Table::ALL.map(Space::Table)).chain([Space::Values])
+}
+
 /// The first byte of a space's keys in a store.
 pub(super) const fn prefix(space: Space) -> u8 {
     match space {
@@ -51,22 +56,10 @@ pub(super) struct Layer {
 }
 
 impl Layer {
-    pub(super) fn get(&self, space: Space, key: &[u8]) -> Option<(&Key, &Option<IndexRow>)> {
-        self.maps.of(space).get_key_value(key)
-    }
-
-    pub(super) fn range<'a>(
-        &'a self,
-        space: Space,
-        bounds: (Bound<&[u8]>, Bound<&[u8]>),
-    ) -> impl Iterator<Item = (Key, Option<IndexRow>)> + use<'a> {
-        self.maps.of(space).range::<_, [u8]>(bounds).map(|(key, row)| (key.clone(), row.clone()))
-    }
-
     /// Records a change, and returns the row that this layer had.
     pub(super) fn insert(&mut self, space: Space, key: Key, row: Option<IndexRow>) -> Option<IndexRow> {
         let bytes = change_bytes(&key, row.as_ref());
-        let old = self.maps.change(space, Change::Insert(key, row));
+        let old = self.maps.change(Change { space, key, slot: Some(row) });
         // Each put under a quota replaces a row of `Meta`. No history keeps the old one, so it must not hasten a flush.
         let freed = old.as_ref().filter(|_| space == Space::Table(Table::Meta));
         self.size_bytes += bytes.saturating_sub(freed.map_or(0, |old| change_bytes(&[], Some(old))));
@@ -75,14 +68,14 @@ impl Layer {
 
     /// Removes a row without a trace, for an engine in memory.
     pub(super) fn remove(&mut self, space: Space, key: &Key) -> Option<IndexRow> {
-        self.maps.change(space, Change::Remove(key.clone()))
+        self.maps.change(Change { space, key: key.clone(), slot: None })
     }
 
     /// All changes, in the order of a store.
     pub(super) fn writes(&self) -> impl Iterator<Item = Write> {
-        let maps = (0..).zip(self.maps.iter());
-        maps.flat_map(|(number, map)| {
-            map.iter().map(move |(key, row)| (stored_key(number, key), row.clone()))
+        spaces().flat_map(|space| {
+            let rows = self.maps.range(space, (Bound::Unbounded, Bound::Unbounded));
+            rows.map(move |(key, row)| (stored_key(prefix(space), &key), row))
         })
     }
 }

@@ -7,7 +7,8 @@
 //!
 //! | file | content |
 //! |---|---|
-//! | `shared`, `layer`, `maps`, `head` | the engine that the state machine and all readers use |
+//! | `shared`, `layer`, `head` | the engine that the state machine and all readers use |
+//! | `maps`, `index`, `map` | the rows of a layer: its two copies, its keys with their history, and the tree beneath |
 //! | `store` | what redb and fjall have in common: an ordered map of rows with atomic, durable writes |
 //! | `btree`, `blocks`, `lsm` | the two libraries, and the checksums beneath redb |
 //! | `versions`, `compactor` | the files of fjall's tree, and the thread that merges them |
@@ -23,8 +24,10 @@ mod btree;
 mod compactor;
 pub(crate) mod copy;
 mod head;
+mod index;
 mod layer;
 pub(crate) mod lsm;
+mod map;
 mod maps;
 mod monitor;
 mod options;

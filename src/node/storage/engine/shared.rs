@@ -10,8 +10,9 @@ use std::sync::Arc;
 
 use super::base::{Base, Protection};
 use super::head::{Head, Replicated, whole};
-use super::layer::{Layer, prefix, stored_key};
-use super::maps::Previous;
+use super::layer::{Layer, prefix, spaces, stored_key};
+use super::map::ALL_MARKS;
+use super::maps::PREFETCHED_KEYS_MAX;
 use super::reclaimer::Reclaimer;
 use crate::apply::Flushable;
 use crate::checkpoint::values::{self, Space, Spaces, Values, found_value, value_key};
@@ -23,7 +24,8 @@ use crate::kv::{
 use crate::machine::{
     self, IndexRow, Indexed, Level, Reference, Row, RowChange, Table, TableEngine, Tables, Usage,
 };
-use crate::raft::{Bytes, EntryId};
+use crate::raft::{Bytes, Entry, EntryId};
+use crate::state_machine::first_key;
 
 type Layers = Overlay<Layer, Base>;
 
@@ -111,8 +113,16 @@ impl SharedEngine {
         self.backlog_bytes().unwrap_or(0)
     }
 
+    /// Makes these entries cheaper to apply, by loading the memory that their keys need. It changes nothing.
+    #[doc(hidden)]
+    pub fn prefetch<'a>(&self, entries: impl Iterator<Item = &'a Entry<Bytes>>) {
+        let keys = Vec::from_iter(entries.take(PREFETCHED_KEYS_MAX).filter_map(first_key));
+        self.layers.active().maps.prefetch(keys.iter().map(Bytes::as_slice));
+    }
+
     /// Makes the next changes cheaper, once the latest view has replaced the one before. Returns memory to free.
-    pub(crate) fn switch_maps(&mut self) -> Option<Box<Previous>> {
+    #[doc(hidden)]
+    pub fn switch_maps(&mut self) -> Option<impl Send + use<>> {
         self.layers.active_mut().maps.switch()
     }
 
@@ -153,10 +163,10 @@ impl SharedEngine {
         skipped
     }
 
-    fn lookup(&self, space: Space, key: &[u8]) -> Result<Option<(Key, IndexRow)>, EngineError> {
+    fn lookup(&self, space: Space, key: &[u8]) -> Result<Option<IndexRow>, EngineError> {
         self.layers.get(
-            |layer| layer.get(space, key).map(|(key, row)| row.clone().map(|row| (key.clone(), row))),
-            |base| Ok(base.get(&stored_key(prefix(space), key))?.map(|row| (key.into(), row))),
+            |layer| layer.maps.get(space, key).cloned(),
+            |base| base.get(&stored_key(prefix(space), key)),
         )
     }
 
@@ -167,10 +177,11 @@ impl SharedEngine {
             until.as_ref().map_or(Bound::Unbounded, |until| Bound::Excluded(until.max(from).as_slice()));
         let bounds = (Bound::Included(from.as_slice()), end);
         let (in_head, in_layers) = match table {
-            Table::Meta => (Some(self.head.meta.range::<_, [u8]>(bounds)), None),
+            Table::Meta => (Some(self.head.meta.scan(bounds, ALL_MARKS)), None),
             _ => (None, Some(scan(&self.layers, Space::Table(table), bounds, true))),
         };
-        let in_head = in_head.into_iter().flatten().map(|(key, row)| Ok((key.clone(), row.clone().into())));
+        let in_head = in_head.into_iter().flatten();
+        let in_head = in_head.filter_map(|(key, row)| Some(Ok((key.clone(), row.clone()?.into()))));
         in_head.chain(in_layers.into_iter().flatten())
     }
 
@@ -180,8 +191,7 @@ impl SharedEngine {
         &self,
         mut progress: impl FnMut(usize),
     ) -> Result<Option<String>, EngineError> {
-        let spaces = [Space::Live].into_iter().chain(Table::ALL.map(Space::Table)).chain([Space::Values]);
-        let rows = spaces.flat_map(|space| {
+        let rows = spaces().flat_map(|space| {
             let rows = scan(&self.layers, space, (Bound::Unbounded, Bound::Unbounded), true);
             rows.map(move |found| found.map(|(key, row)| (space, key, row)))
         });
@@ -220,10 +230,7 @@ impl SharedEngine {
         match (space, after) {
             (Space::Live, _) => recount(&mut self.head.keys),
             (Space::Table(Table::Leases), _) => recount(&mut self.head.leases),
-            (Space::Table(Table::Meta), Some(row)) => {
-                _ = self.head.meta.insert(key.clone(), whole(row.clone()))
-            }
-            (Space::Table(Table::Meta), None) => _ = self.head.meta.remove(key),
+            (Space::Table(Table::Meta), row) => self.head.meta.set(key, row.cloned().map(whole)),
             _ => {}
         }
     }
@@ -249,9 +256,9 @@ impl Spaces for SharedEngine {
                 self.swept = key.clone();
             }
             let before = match space {
-                Space::Table(Table::Meta) => self.head.meta.get(&key).cloned().map(IndexRow::from),
+                Space::Table(Table::Meta) => self.head.meta_row(&key).cloned().map(IndexRow::from),
                 Space::Values => None,
-                _ => self.lookup(space, &key)?.map(|(_, row)| row),
+                _ => self.lookup(space, &key)?,
             };
             self.layers.active_mut().insert(space, key.clone(), row.clone());
             before
@@ -309,7 +316,7 @@ fn scan<'a>(
         base.scan(from, Some(until), has_bytes)
             .map(|found| found.map(|(key, row)| (Key::from(&key[1..]), row)))
     };
-    layers.scan(|layer| layer.range(space, bounds), in_base)
+    layers.scan(|layer| layer.maps.range(space, bounds), in_base)
 }
 
 /// The live keys from `from` to `end`. An error ends them, and goes to `failure`.
@@ -381,9 +388,9 @@ impl Engine for SharedEngine {
 impl Tables for SharedEngine {
     fn row(&self, table: Table, key: &[u8]) -> Result<Option<Row>, EngineError> {
         if table == Table::Meta {
-            return Ok(self.head.meta.get(key).cloned());
+            return Ok(self.head.meta_row(key).cloned());
         }
-        self.lookup(Space::Table(table), key)?.map(|(_, row)| row.load(self)).transpose()
+        self.lookup(Space::Table(table), key)?.map(|row| row.load(self)).transpose()
     }
 
     fn rows(&self, table: Table, from: Key) -> impl Iterator<Item = Result<(Key, Row), EngineError>> {
@@ -419,7 +426,10 @@ impl Tables for SharedEngine {
     }
 
     fn index_get(&self, key: &[u8]) -> Result<Option<(Key, IndexRow)>, EngineError> {
-        self.lookup(Space::Live, key)
+        self.layers.get(
+            |layer| layer.maps.get_live(key).map(|(key, row)| row.clone().map(|row| (key.clone(), row))),
+            |base| Ok(base.get(&stored_key(prefix(Space::Live), key))?.map(|row| (key.into(), row))),
+        )
     }
 
     fn index_range(&self, keys: &KeyRange) -> impl Iterator<Item = Indexed> {
@@ -435,7 +445,7 @@ impl Tables for SharedEngine {
     }
 
     fn past_row(&self, key: &[u8]) -> Result<Option<IndexRow>, EngineError> {
-        Ok(self.lookup(Space::Table(Table::Past), key)?.map(|(_, row)| row))
+        self.lookup(Space::Table(Table::Past), key)
     }
 
     fn past_rows(&self, from: Key, until: Option<Key>) -> impl Iterator<Item = Indexed> {
@@ -443,7 +453,7 @@ impl Tables for SharedEngine {
     }
 
     fn value(&self, reference: Reference) -> Result<Bytes, EngineError> {
-        let found = self.lookup(Space::Values, &value_key(reference))?.map(|(_, row)| row);
+        let found = self.lookup(Space::Values, &value_key(reference))?;
         found_value(reference, found).map_err(|error| match self.layers.base() {
             Some(base) => base.damaged(error),
             None => error,
