@@ -36,7 +36,7 @@
 //! | how a leader proposes entries for the level, leases and history | `chores` |
 //! | what those timers carry over a restart | `saved` |
 //! | whether a peer's data directory is stale, or of another cluster | [`admission`] |
-//! | which reads of a turn share a ticket, and which acknowledgements are omitted | `turn` |
+//! | which reads of a turn share a ticket, which appends are joined, and which acknowledgements are omitted | [`turn`] |
 //! | which keep-alives share an entry, and when it is repeated | `renewals` |
 //! | whether a member's keys are corrupt | `integrity` |
 //! | with which members a cluster starts, given only their addresses | [`seeds`] |
@@ -94,7 +94,7 @@ mod steward;
 mod thresholds;
 mod timers;
 mod transfers;
-pub(crate) mod turn;
+pub mod turn;
 mod watchdog;
 mod windows;
 

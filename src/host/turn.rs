@@ -1,10 +1,14 @@
-//! What an executor decides in one turn of its event loop: which requests share a ticket, and which effects it omits.
+//! What an executor decides in one turn of its event loop: which requests share a ticket, and which effects it joins or omits.
 //!
 //! The reads of one turn share a ticket, so the host's work does not grow with their number. That is safe because all
 //! of them began before the host got the request.
 //!
 //! One sync at a follower often releases many acknowledgements, and the leader would commit and apply once for each. To
 //! the protocol, an omitted one is a lost packet.
+//!
+//! A leader steps once for each forwarded proposal, and each step sends every follower an append. Those of one turn are
+//! joined, so that a follower steps, writes and acknowledges once. To the protocol, the earlier appends are lost, and the
+//! last one repeats their entries.
 //!
 //! A *ticket* names a request between its caller and the host.
 
@@ -15,7 +19,7 @@ use core::mem::take;
 
 use super::Packet;
 use super::effects::{Effect, Input, Outcome, Request, Ticket};
-use crate::raft::{Index, Message, NodeId, Term};
+use crate::raft::{Bytes, Entry, Envelope, Index, Limits, Message, NodeId, Term};
 
 /// The clients that wait for one host's replies. `W` is the executor's handle of a client.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -89,8 +93,65 @@ impl<W> Waiters<W> {
     }
 }
 
-/// Drains the effects of a turn in order, and omits each acknowledgement that the next effect implies.
-pub(crate) fn drain_effects(effects: &mut Vec<Effect>) -> impl Iterator<Item = Effect> {
+/// Joins each append to the next one for the same follower, if that continues it and the result is within the limits.
+fn join_appends(effects: &mut Vec<Effect>, limits: &Limits) {
+    // The position and the size of the latest append to each follower.
+    let mut latest: BTreeMap<NodeId, (usize, u64)> = BTreeMap::new();
+    let mut joined = Vec::new();
+    for at in 0..effects.len() {
+        let (earlier_effects, rest) = effects.split_at_mut(at);
+        let Some((envelope, mut size_bytes)) = append_with_entries(&mut rest[0]) else { continue };
+        if let Some(&(earlier_at, earlier_bytes)) = latest.get(&envelope.to)
+            && earlier_bytes + size_bytes <= limits.append_bytes_max
+            && let Effect::Send(Packet::Raft { envelope: earlier, .. }) = &mut earlier_effects[earlier_at]
+            && move_entries(earlier, envelope, limits.append_entries_max)
+        {
+            size_bytes += earlier_bytes;
+            joined.push(earlier_at);
+        }
+        latest.insert(envelope.to, (at, size_bytes));
+    }
+
+    if joined.is_empty() {
+        return;
+    }
+    joined.sort_unstable();
+    let mut positions = 0..;
+    effects.retain(|_| positions.next().is_some_and(|at| joined.binary_search(&at).is_err()));
+}
+
+/// If an effect sends entries: its envelope, and their size.
+fn append_with_entries(effect: &mut Effect) -> Option<(&mut Envelope<Bytes>, u64)> {
+    let Effect::Send(Packet::Raft { envelope, .. }) = effect else { return None };
+    let Message::AppendEntries { entries, .. } = &envelope.message else { return None };
+    let size_bytes = entries.iter().map(Entry::size_bytes).sum::<usize>() as u64;
+    (!entries.is_empty()).then_some((envelope, size_bytes))
+}
+
+/// Moves the entries of an append to the front of a later one that continues it. Returns whether it did.
+fn move_entries(earlier: &mut Envelope<Bytes>, later: &mut Envelope<Bytes>, count_max: u32) -> bool {
+    let Message::AppendEntries { prev: first_prev, entries: first, .. } = &mut earlier.message else {
+        return false;
+    };
+    let Message::AppendEntries { prev, entries, .. } = &mut later.message else { return false };
+    // Within one term a leader's log only grows, so it still held the earlier entries when it sent the later ones.
+    let continues = earlier.term == later.term && first.last().is_some_and(|last| last.id == *prev);
+    if !continues || first.len() + entries.len() > count_max as usize {
+        return false;
+    }
+    first.append(entries);
+    *entries = take(first);
+    *prev = *first_prev;
+    true
+}
+
+/// Drains the effects of a turn in order. Joins appends within the node's `limits`, and omits each acknowledgement that
+/// the next effect implies.
+pub fn drain_effects<'a>(
+    effects: &'a mut Vec<Effect>,
+    limits: &Limits,
+) -> impl Iterator<Item = Effect> + use<'a> {
+    join_appends(effects, limits);
     let mut remaining = effects.drain(..);
     iter::from_fn(move || {
         while matches!(remaining.as_slice(), [effect, next, ..] if is_superseded(effect, next)) {
@@ -120,7 +181,7 @@ mod tests {
     use alloc::vec;
 
     use super::*;
-    use crate::raft::Envelope;
+    use crate::raft::{EntryId, Payload};
     use crate::replica::Failure;
 
     #[test]
@@ -157,6 +218,52 @@ mod tests {
         assert!(waiters.forget_if_abandoned(2, |has_gone| *has_gone) && waiters.by_ticket.is_empty());
     }
 
+    /// An append of entries with ten bytes each, all of term 1.
+    fn append(to: u64, term: u64, indexes: core::ops::Range<u64>, commit: u64) -> Effect {
+        let id = |index| EntryId::new(Term(1), Index(index));
+        let entry = |index| Entry { id: id(index), payload: Payload::Command("ten bytes!".into()) };
+        let prev = id(indexes.start - 1);
+        let entries = indexes.map(entry).collect();
+        let message = Message::AppendEntries { prev, entries, leader_commit: Index(commit) };
+        let envelope = Envelope { from: NodeId(0), to: NodeId(to), term: Term(term), message };
+        Effect::Send(Packet::Raft { envelope, chunk: None })
+    }
+
+    fn assert_joined(mut effects: Vec<Effect>, limits: Limits, expected: &[Effect]) {
+        join_appends(&mut effects, &limits);
+        assert_eq!(alloc::format!("{effects:?}"), alloc::format!("{expected:?}"));
+    }
+
+    #[test]
+    fn the_appends_to_one_follower_leave_with_the_last_of_them() {
+        let other = || Effect::ReserveGeneration(1);
+        let turn = vec![
+            append(1, 1, 5..6, 3),
+            append(2, 1, 5..6, 3),
+            other(),
+            append(2, 1, 6..8, 3),
+            append(1, 1, 6..8, 3),
+            append(1, 1, 8..9, 4),
+        ];
+        assert_joined(turn, Limits::default(), &[other(), append(2, 1, 5..8, 3), append(1, 1, 5..9, 4)]);
+    }
+
+    #[test]
+    fn only_an_append_that_continues_another_within_the_limits_is_joined() {
+        let first = || append(1, 1, 5..7, 3);
+        let others =
+            [append(1, 1, 8..9, 3), append(1, 1, 6..8, 3), append(1, 2, 7..8, 3), append(1, 1, 7..7, 3)];
+        for next in others {
+            assert_joined(vec![first(), next.clone()], Limits::default(), &[first(), next]);
+        }
+
+        let turn = || Vec::from_iter((5..10).map(|index| append(1, 1, index..index + 1, 3)));
+        let expected = [append(1, 1, 5..7, 3), append(1, 1, 7..9, 3), append(1, 1, 9..10, 3)];
+        let (_, append_bytes_max) = append_with_entries(&mut first()).expect("it has entries");
+        assert_joined(turn(), Limits { append_entries_max: 2, ..Limits::default() }, &expected);
+        assert_joined(turn(), Limits { append_bytes_max, ..Limits::default() }, &expected);
+    }
+
     #[test]
     fn only_a_later_acknowledgement_to_the_same_leader_supersedes_one() {
         let send = |to, term, message| {
@@ -165,7 +272,8 @@ mod tests {
         };
         let accepted = |to, term, index| send(to, term, Message::AppendAccepted { matched: Index(index) });
         let mut effects = vec![accepted(1, 1, 5), accepted(1, 1, 6), accepted(1, 1, 7)];
-        let sent: Vec<_> = drain_effects(&mut effects).map(|effect| acknowledgement(&effect)).collect();
+        let sent: Vec<_> =
+            drain_effects(&mut effects, &Limits::default()).map(|effect| acknowledgement(&effect)).collect();
         assert_eq!(sent, [acknowledgement(&accepted(1, 1, 7))]);
         let heartbeat = send(1, 1, Message::HeartbeatResponse { round: 9 });
         for next in [accepted(1, 1, 4), accepted(2, 1, 6), accepted(1, 2, 6), heartbeat] {

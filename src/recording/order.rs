@@ -24,7 +24,7 @@ use super::format::{End, Recording, Source, Start, Step};
 use super::replay::Replay;
 use super::{Effects, Input};
 use crate::cluster::trace::{Event, Fnv};
-use crate::raft::{Bytes, Durable, NodeId, Raft, Refusal};
+use crate::raft::{Bytes, Durable, Envelope, Message, NodeId, Raft, Refusal};
 use crate::replica::{Failure, Forward, Packet};
 
 /// What a member started from.
@@ -127,10 +127,21 @@ fn name_of(from: NodeId, to: NodeId, content: impl Hash) -> u64 {
     name.finish()
 }
 
+/// Names a Raft message. A server [joins](crate::host::turn) appends, and the result has the name of the last of them.
+fn name_of_message(envelope: &Envelope<Bytes>) -> u64 {
+    let Envelope { from, to, term, message } = envelope;
+    if let Message::AppendEntries { entries, leader_commit, .. } = message
+        && let Some(last) = entries.last()
+    {
+        return name_of(*from, *to, (term, last, leader_commit));
+    }
+    name_of(*from, *to, envelope)
+}
+
 fn taken_from(input: &Input) -> Option<(NodeId, u64)> {
     let Input::Packet(packet) = input else { return None };
     match packet {
-        Packet::Raft { envelope, .. } => Some((envelope.from, name_of(envelope.from, envelope.to, envelope))),
+        Packet::Raft { envelope, .. } => Some((envelope.from, name_of_message(envelope))),
         // The executor says this, and not the replica.
         Packet::Forward {
             forward: Forward::Answer { outcome: Err(Failure::Refused(Refusal::NoRoom)), .. },
@@ -149,7 +160,7 @@ impl Survey {
         let mut steps = Vec::new();
         let mut sent = BTreeMap::new();
         let mut note = |number: u32, effects: &Effects| {
-            let messages = effects.messages.iter().map(|envelope| name_of(id, envelope.to, envelope));
+            let messages = effects.messages.iter().map(name_of_message);
             let forwards = effects.forwards.iter().map(|(to, forward)| name_of(id, *to, forward));
             messages.chain(forwards).for_each(|name| {
                 sent.entry(name).or_insert(number);

@@ -38,6 +38,8 @@ impl Interval {
 pub enum Action {
     /// Deliver the message at this position of a link.
     Deliver(Link, usize),
+    /// Deliver all messages of a link in one turn of the receiver's event loop.
+    DeliverAll(Link),
     /// Lose the oldest message of a link.
     Drop(Link),
     /// Send the oldest packet of a link again, behind the others.
@@ -121,6 +123,7 @@ impl fmt::Display for Action {
         match *self {
             Action::Deliver((from, to), 0) => write!(f, "deliver {from} -> {to}"),
             Action::Deliver((from, to), ahead) => write!(f, "deliver {from} -> {to}, overtaking {ahead}"),
+            Action::DeliverAll((from, to)) => write!(f, "deliver all of {from} -> {to} in one turn"),
             Action::Drop((from, to)) => write!(f, "drop {from} -> {to}"),
             Action::Reconnect(at, peer) => write!(f, "reconnect {at} with {peer}"),
             Action::Duplicate((from, to)) => write!(f, "duplicate {from} -> {to}"),

@@ -223,7 +223,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Member<E, H, M> {
     }
 
     fn carry_out(&mut self, mut effects: Vec<Effect>, sent: &mut Vec<Message>) {
-        for effect in drain_effects(&mut effects) {
+        for effect in drain_effects(&mut effects, self.host().replica().node().limits()) {
             if let Some(Effect::Send(packet)) = self.server.queue(effect) {
                 sent.push(self.message(packet.to(), Body::Packet(packet)));
             }

@@ -1,5 +1,6 @@
 //! Scripted runs of the host: regressions, and decisions that no property of the simulation checks.
 
+use alloc::vec::Vec;
 use core::time::Duration;
 
 use super::{Action, Call, Cluster, Release, Settings, Worker};
@@ -54,6 +55,20 @@ fn started(members: u64) -> Servers {
     let mut cluster = Servers::new(Settings::new(members), ReferenceEngine::default(), 1);
     drain(&mut cluster, |_| false);
     cluster
+}
+
+#[test]
+fn the_forwards_of_one_turn_reach_each_follower_in_one_append() {
+    let mut cluster = started(3);
+    for ticket in 1..=4 {
+        cluster.perform(Action::Call(FOLLOWER, ticket, Call::Write));
+    }
+    assert_eq!(Vec::from_iter(cluster.busy_links()), [((FOLLOWER, LEADER), 4)]);
+    cluster.perform(Action::DeliverAll((FOLLOWER, LEADER)));
+    assert_eq!(Vec::from_iter(cluster.busy_links()), [((LEADER, FOLLOWER), 1), ((LEADER, NodeId(3)), 1)]);
+    drain(&mut cluster, |_| false);
+    let successes = cluster.take_replies().into_iter().filter(|(_, outcome)| outcome.is_ok()).count();
+    assert_eq!((cluster.violation(), successes), (None, 4));
 }
 
 fn member_count(cluster: &Servers) -> usize {

@@ -31,7 +31,7 @@ impl<R: Rules> Driver<R> {
         let mut wakeups = Wakeups::default();
         // Whether the lease served the read whose reply comes next.
         let mut by_lease = None;
-        for effect in drain_effects(&mut effects) {
+        for effect in drain_effects(&mut effects, self.host.replica().node().limits()) {
             match effect {
                 Effect::Write(write) => self.write(write, &mut wakeups),
                 Effect::Apply(work) => self.apply(work, &mut wakeups),

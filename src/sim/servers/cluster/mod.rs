@@ -258,7 +258,11 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
         match action {
             Action::Deliver(link, position) => {
                 let Some(message) = self.take(link, position) else { return Ok(false) };
-                self.deliver(link, message)?;
+                self.deliver(link, [message])?;
+            }
+            Action::DeliverAll(link) => {
+                let Some(messages) = self.links.remove(&link) else { return Ok(false) };
+                self.deliver(link, messages)?;
             }
             Action::Drop(link) => return Ok(self.take(link, 0).is_some()),
             Action::Duplicate(link) => {
@@ -391,6 +395,12 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
 
     /// Gives a host one input, checks the step, and carries out its effects.
     fn step(&mut self, id: NodeId, input: Input) -> Checked {
+        let effects = self.checked_step(id, input)?;
+        self.execute(id, effects)
+    }
+
+    /// Gives a host one input, checks the step, and returns its effects.
+    fn checked_step(&mut self, id: NodeId, input: Input) -> Result<Vec<Effect>, Violation> {
         let process = self.process_mut(id).expect("only a running member steps");
         let protected = process.protected_snapshot(&input);
         process.observer.watch(process.clock, process.host.replica().node(), &input);
@@ -412,12 +422,13 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
         if begins_to_hold {
             self.checker.seen.push(Situation::CommitHeld);
         }
-        self.execute(id, effects)
+        Ok(effects)
     }
 
     /// Checks a host's effects, and passes each to its worker, to the network or to its client.
     fn execute(&mut self, id: NodeId, mut effects: Vec<Effect>) -> Checked {
-        for effect in drain_effects(&mut effects) {
+        let limits = self.host(id).expect("it runs").replica().node().limits();
+        for effect in drain_effects(&mut effects, limits) {
             match &effect {
                 Effect::Write(write) => self.inspect_write(id, write)?,
                 Effect::Copy(CopyWork::Declined) => self.checker.seen.push(Situation::CopyDeclined),

@@ -2,6 +2,7 @@
 
 use alloc::sync::Arc;
 use alloc::vec;
+use alloc::vec::Vec;
 
 use super::{Body, Cluster, Message};
 use crate::apply::Flushable;
@@ -11,7 +12,7 @@ use crate::host::lanes::{Lane, content_bytes};
 use crate::host::{Input, Packet, Request, Rules, Ticket};
 use crate::raft::NodeId;
 use crate::sim::servers::copier::CopyMessage;
-use crate::sim::servers::properties::Checked;
+use crate::sim::servers::properties::{Checked, Violation};
 use crate::state_machine;
 
 /// A host's ticket for a forwarded change has this bit, the sender's id, and the low bits of the sender's request id.
@@ -62,18 +63,30 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
         self.send((packet.from(), packet.to()), Body::Packet(packet, position));
     }
 
-    /// Gives a message to its receiver. It is lost if the receiver is down.
-    pub(super) fn deliver(&mut self, link: Link, message: Message) -> Checked {
+    /// Gives messages to their receiver, and then carries out the effects of all its steps.
+    pub(super) fn deliver(&mut self, link: Link, messages: impl IntoIterator<Item = Message>) -> Checked {
+        let (_, to) = link;
+        let mut effects = Vec::new();
+        for message in messages {
+            if let Some(input) = self.receive(link, message)? {
+                effects.append(&mut self.checked_step(to, input)?);
+            }
+        }
+        if effects.is_empty() { Ok(()) } else { self.execute(to, effects) }
+    }
+
+    /// The input that a message gives its receiver's host, if any. It is lost if the receiver is down.
+    fn receive(&mut self, link: Link, message: Message) -> Result<Option<Input>, Violation> {
         let (from, to) = link;
         let Message { run, body } = message;
         let Some(receiver) = self.servers.get(&to).filter(|receiver| receiver.process.is_some()) else {
-            return Ok(());
+            return Ok(None);
         };
 
         let input = match body {
             Body::Packet(packet, position) => {
                 if !self.connect(from, run, to)? {
-                    return Ok(());
+                    return Ok(None);
                 }
                 self.check_readable(&packet)?;
                 self.record_position(from, to, &packet, position);
@@ -85,7 +98,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
                 Input::Requests(vec![(ticket, Request::ForwardedChange(changes))])
             }
             // The connection of an RPC ends with the process that opened it.
-            Body::Changed(asked_in, ..) if asked_in != receiver.directory.runs => return Ok(()),
+            Body::Changed(asked_in, ..) if asked_in != receiver.directory.runs => return Ok(None),
             Body::Changed(_, request, outcome) => Input::ChangeAnswered(request, outcome),
             Body::Copy(message) => {
                 let server = Arc::make_mut(self.servers.get_mut(&to).expect("it runs"));
@@ -94,11 +107,11 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
                 if let Some(answer) = answer {
                     self.send((to, from), Body::Copy(answer));
                 }
-                let Some(input) = input else { return Ok(()) };
+                let Some(input) = input else { return Ok(None) };
                 input
             }
         };
-        self.step(to, input)
+        Ok(Some(input))
     }
 
     /// Records how far a packet shows its sender's log to be durable. The receiver's admission needs that to refuse a

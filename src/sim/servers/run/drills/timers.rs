@@ -6,6 +6,7 @@ use core::time::Duration;
 use super::memory::lift_limits;
 use super::{Drill, ELECTION, REQUEST_TIMEOUT, Result, SECOND, beats_in};
 use crate::apply::Flushable;
+use crate::host::lanes::Lane;
 use crate::host::{Keep, Reply, Retention, Rules};
 use crate::machine::Level;
 use crate::raft::NodeId;
@@ -166,7 +167,21 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
             let outcome = self.outcome_within(ELECTION, lost)?;
             require!(outcome == Err(Failure::Unknown), "a lost write ends with {outcome:?}");
         }
-        Ok(())
+        self.forward_together(at, leader)
+    }
+
+    /// The leader takes several forwarded writes in one turn, and joins their appends. All succeed, even if the append to
+    /// their follower is lost.
+    fn forward_together(&mut self, at: NodeId, leader: NodeId) -> Result {
+        let count = self.random.between(2, 8);
+        let tickets = Vec::from_iter((0..count).map(|_| self.send(at, Call::Write)));
+        self.perform(Action::DeliverAll((at, leader)));
+        let has_append =
+            self.cluster.queued((leader, at)).next().is_some_and(|(lane, _)| lane == Lane::Entries);
+        if has_append && self.random.chance(500) {
+            self.perform(Action::Drop((leader, at)));
+        }
+        tickets.into_iter().try_for_each(|ticket| self.expect_success(ELECTION, ticket).map(drop))
     }
 
     /// A member whose announcement is refused repeats it after a short pause, until it succeeds.
