@@ -3,16 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use tokio::io::{AsyncReadExt, BufReader};
+use tokio::io::AsyncReadExt;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::gate::{Gate, Greeting, wait_until_outdated};
 use super::port::{PeerPort, Visit};
-use crate::codec::{crc32c, from_bytes};
+use crate::codec::from_bytes;
 use crate::handoff::{Publisher, Refused, Sender, watch};
 use crate::host::admission::{LogPosition, PEERS_MAX};
 use crate::host::{Input, Packet, PeerLevels};
@@ -22,7 +22,7 @@ use crate::node::metrics::Metrics;
 use crate::node::metrics::slowness::Part;
 use crate::node::monitor::report::Reporter;
 use crate::node::transport::addresses::Advertised;
-use crate::node::transport::frame::{FRAME_HEADER_BYTES, KEPT_BUFFER_BYTES, position};
+use crate::node::transport::frame::{FRAME_HEADER_BYTES, Frame, FrameReader, position};
 use crate::node::transport::handshake::{HANDSHAKE_TIMEOUT, Hello, readable_level};
 use crate::node::transport::links::Incoming;
 use crate::node::transport::opening::{HANDSHAKES_MAX, Opening};
@@ -211,8 +211,7 @@ impl Acceptor {
             Lane::Request => unreachable!("`open` passes a request to its handler"),
         };
         let traffic = self.metrics.traffic_with(from);
-        let mut stream = BufReader::with_capacity(frame_bytes_max.min(1 << 16), stream);
-        let mut bytes = Vec::new();
+        let mut frames = FrameReader::new(stream, frame_bytes_max);
         let mut highest = LogPosition::default();
         let mut acknowledge = |position| {
             if position > highest {
@@ -221,32 +220,20 @@ impl Acceptor {
             }
         };
         loop {
-            let length = stream.read_u32_le().await? as usize;
-            let checksum = stream.read_u32_le().await?;
-            if length > frame_bytes_max {
-                return Err(invalid());
-            }
-            *was_used = true;
-            bytes.clear();
-            bytes.shrink_to(KEPT_BUFFER_BYTES);
-            let begun = (lane == Lane::Entries && length >= TIMED_BYTES_MIN).then(Instant::now);
-            (&mut stream).take(length as u64).read_to_end(&mut bytes).await?;
-            if let Some(begun) = begun {
-                self.metrics.slowness.add(Part::Link(from), begun.elapsed());
-            }
-            if bytes.len() < length || crc32c(&bytes) != checksum {
-                return Err(invalid());
+            let Frame { content, delay } = frames.next(was_used).await?;
+            if lane == Lane::Entries && content.len() >= TIMED_BYTES_MIN {
+                self.metrics.slowness.add(Part::Link(from), delay);
             }
             if lane == Lane::Gossip {
-                drop(self.gossip.try_send(bytes.clone()));
+                drop(self.gossip.try_send(content.to_vec()));
                 continue;
             }
-            traffic.received_bytes.add((FRAME_HEADER_BYTES + length) as u64);
-            if let Some(position) = position(&bytes) {
+            traffic.received_bytes.add((FRAME_HEADER_BYTES + content.len()) as u64);
+            if let Some(position) = position(content) {
                 acknowledge(position);
                 continue;
             }
-            let mut packet: Packet = from_bytes(&bytes)?;
+            let mut packet: Packet = from_bytes(content)?;
             if packet.from() != from || packet.to() != self.gate.own.member {
                 return Err(invalid());
             }
