@@ -21,7 +21,7 @@
 //! | `member` | this member's Raft group, the caller, and the guards |
 //! | `source` | the contact with the etcd of a takeover |
 //! | `errors` | the status of each failure |
-//! | `limits` | the limits that several parts share |
+//! | `limits`, `headers` | the limits and the names of metadata that several parts share |
 
 mod admin;
 mod auth;
@@ -31,6 +31,7 @@ mod compat;
 pub(crate) mod errors;
 mod geo;
 mod grpc;
+mod headers;
 mod health;
 mod kv;
 mod lease;

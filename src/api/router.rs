@@ -122,7 +122,8 @@ impl Router {
     }
 
     pub(crate) async fn call(&self, request: Request<RequestBody>) -> Response<Body> {
-        let caller = self.auth.identify(request.uri().path(), request.headers(), request.extensions()).await;
+        let remote = &request.body().share.remote;
+        let caller = self.auth.identify(request.uri().path(), request.headers(), remote).await;
         let context = Context::new(Arc::clone(&self.member), caller, request.uri().path());
         context.scope(pin!(self.route(request))).await
     }

@@ -94,6 +94,23 @@ impl Command {
             _ => false,
         }
     }
+
+    /// Roughly the size of the encoding, so that a buffer need not grow and copy the values.
+    pub(crate) fn estimated_bytes(&self) -> usize {
+        const OVERHEAD_BYTES: usize = 128;
+        let of_put = |put: &Put| put.key.len() + put.value.len();
+        let mut bytes = OVERHEAD_BYTES;
+        match self {
+            Command::Store(kv::Command { op: kv::Op::Put(put), .. }) | Command::Put(put) => {
+                bytes += of_put(put)
+            }
+            Command::Txn(txn) => for_each_op(txn, &mut |op| {
+                bytes += OVERHEAD_BYTES + if let Op::Put(put) = op { of_put(put) } else { 0 };
+            }),
+            _ => {}
+        }
+        bytes
+    }
 }
 
 impl From<kv::Command> for Command {

@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 
 use super::response::Response;
 use crate::auth::{self, Caller, Summary};
-use crate::codec::to_bytes;
+use crate::codec::Wire;
 use crate::geo::{self, Stamp};
 use crate::kv::{self, EngineError};
 use crate::machine::{self, Level, Meta, Outcome, Tables};
@@ -44,7 +44,8 @@ impl Proposal for machine::Command {
             Self::Store(command) => matches!(command.op, kv::Op::Put(_) | kv::Op::Del(_) | kv::Op::Txn(_)),
             _ => matches!(self, Self::Put(_) | Self::Txn(_)),
         };
-        let mut entry = to_bytes(self);
+        let mut entry = Vec::with_capacity(self.estimated_bytes());
+        self.encode(&mut entry);
         // Applying an entry reads no clock, so the time for the stamps of replicated keys travels in the entry.
         if is_write && geo::State::is_replicating(view)? {
             entry = geo::Command::Write { clock: clock(), command: entry.into() }.to_entry();

@@ -14,17 +14,17 @@ mod tokens;
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::{Extensions, HeaderMap, header};
+use http::{HeaderMap, header};
 
 pub(crate) use self::jwt::Jwt;
 use self::passwords::Passwords;
 pub(super) use self::tokens::Tokens;
 use super::backend::Backend;
+use super::grpc::Remote;
+use super::headers::TOKEN;
 use super::member::{Member, caller};
 use crate::auth::{Caller, Summary};
 use crate::node::client::clock_micros;
-use crate::proto::metadata;
-use crate::tls::ClientName;
 
 pub(crate) struct AuthService {
     member: Arc<Member>,
@@ -43,15 +43,15 @@ impl AuthService {
         &self,
         path: &str,
         headers: &HeaderMap,
-        extensions: &Extensions,
+        remote: &Remote,
     ) -> Option<Arc<Caller>> {
-        let token = headers.get(metadata::TOKEN).or_else(|| headers.get(header::AUTHORIZATION));
+        let token = headers.get(&TOKEN).or_else(|| headers.get(header::AUTHORIZATION));
         match token.map(|token| token.as_bytes()).filter(|token| !token.is_empty()) {
             Some(token) => Some(match self.tokens.recall(token, now()) {
                 Some(caller) => caller,
                 None => Box::pin(self.verify(path, token)).await,
             }),
-            None => extensions.get().map(|ClientName(name)| Arc::new(Caller::Certificate(name.to_string()))),
+            None => remote.caller.clone(),
         }
     }
 

@@ -58,7 +58,7 @@ impl prost::Message for Encoded {
 
 // No request of this service has a repeated field.
 impl Bounded for Encoded {
-    fn decode_bounded(encoded: &[u8]) -> Result<Encoded, Status> {
+    fn decode_bounded(encoded: prost::bytes::Bytes) -> Result<Encoded, Status> {
         Ok(Encoded(encoded.to_vec()))
     }
 }

@@ -15,6 +15,7 @@ use std::str::FromStr;
 use http::{HeaderMap, HeaderValue};
 use tonic::Status;
 
+use crate::api::headers::{MIN_REVISION, SHARD};
 use crate::kv::Revision;
 use crate::proto::metadata;
 use crate::shard::GroupId;
@@ -31,8 +32,8 @@ pub(crate) struct Routing {
 impl Routing {
     pub(crate) fn of(headers: &HeaderMap) -> Routing {
         Routing {
-            group: headers.get(metadata::SHARD).cloned(),
-            min_revision: headers.get(metadata::MIN_REVISION).cloned(),
+            group: headers.get(&SHARD).cloned(),
+            min_revision: headers.get(&MIN_REVISION).cloned(),
             is_serializable: false,
         }
     }

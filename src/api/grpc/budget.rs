@@ -13,7 +13,6 @@
 //!
 //! A client that stops reading therefore blocks no other connection.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -24,6 +23,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use tonic::Status;
 
+use super::Remote;
 use crate::api::errors;
 use crate::api::limits::{CONNECTION_STREAMS, MemoryLimits};
 use crate::node::shards::RangePlaces;
@@ -97,8 +97,7 @@ impl Budget {
 
 /// What the calls of one connection may use.
 pub(crate) struct Share {
-    /// The client's address, unless it uses a Unix socket.
-    pub(crate) address: Option<SocketAddr>,
+    pub(crate) remote: Remote,
     member: Arc<Budget>,
     request_bytes: Arc<Semaphore>,
     /// Its places for the ranges of a sharded cluster.
@@ -152,12 +151,12 @@ impl AsRef<[u8]> for Charged {
 impl Share {
     #[cfg(test)]
     pub(crate) fn of(member: &Arc<Budget>) -> Arc<Share> {
-        Share::of_client(member, None)
+        Share::of_client(member, Remote::default())
     }
 
-    pub(crate) fn of_client(member: &Arc<Budget>, address: Option<SocketAddr>) -> Arc<Share> {
+    pub(crate) fn of_client(member: &Arc<Budget>, remote: Remote) -> Arc<Share> {
         Arc::new(Share {
-            address,
+            remote,
             member: Arc::clone(member),
             own_piece: semaphore(1),
             request_bytes: semaphore(member.limits.connection_request_bytes()),

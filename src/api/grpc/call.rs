@@ -9,17 +9,17 @@ use http::Request;
 use tokio::time::{Instant, timeout_at};
 use tonic::{Code, Status};
 
-use super::budget::Share;
+use super::RequestBody;
 use super::client_version::ClientVersion;
 use super::counters::Calls;
 use super::reply::Reply;
 use super::retries::Retries;
 use super::trace::Trace;
 use crate::api::errors;
+use crate::api::headers::TIMEOUT;
 use crate::api::member::caller;
 use crate::api::observe::{Ending, Origin, Span};
 use crate::proto::method;
-use crate::tls::ClientName;
 
 pub(crate) struct Call {
     pub(crate) trace: Arc<Trace>,
@@ -35,13 +35,14 @@ pub(crate) struct Call {
 }
 
 impl Call {
-    pub(crate) fn begin<B>(calls: &Arc<Calls>, request: &Request<B>, share: &Share, is_unary: bool) -> Call {
+    pub(crate) fn begin(calls: &Arc<Calls>, request: &Request<RequestBody>, is_unary: bool) -> Call {
         let path = request.uri().path();
-        let certificate = request.extensions().get().map(|ClientName(name)| Arc::clone(name));
-        let origin = Origin { address: share.address, caller: caller::identified(), certificate };
+        let remote = &request.body().share.remote;
+        let certificate = remote.certificate.clone();
+        let origin = Origin { address: remote.address, caller: caller::identified(), certificate };
         let version = ClientVersion::of(request.headers());
         let trace = Arc::new(Trace::begin(calls, path, version, origin, is_unary));
-        let timeout = request.headers().get("grpc-timeout");
+        let timeout = request.headers().get(&TIMEOUT);
         let timeout = timeout.and_then(|value| parse_timeout(value.to_str().ok()?));
         Call {
             retries: Retries::of(path),

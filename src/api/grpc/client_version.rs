@@ -2,12 +2,9 @@
 
 use std::fmt;
 
-use http::{HeaderMap, HeaderName};
+use http::HeaderMap;
 
-use crate::proto::metadata;
-
-/// A look-up by a string would parse the name at every call.
-static NAME: HeaderName = HeaderName::from_static(metadata::CLIENT_API_VERSION);
+use crate::api::headers::CLIENT_API_VERSION;
 
 /// The second number of a version from 3.0 to 3.9, or one of the constants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,7 +16,7 @@ impl ClientVersion {
     pub(super) const COUNT: usize = 12;
 
     pub(super) fn of(headers: &HeaderMap) -> ClientVersion {
-        match headers.get(&NAME).map(|value| value.as_bytes()) {
+        match headers.get(&CLIENT_API_VERSION).map(|value| value.as_bytes()) {
             Some([b'3', b'.', minor @ b'0'..=b'9']) => ClientVersion(usize::from(minor - b'0')),
             Some(_) => ClientVersion::OTHER,
             None => ClientVersion::UNKNOWN,

@@ -6,6 +6,7 @@
 //!
 //! Left out: compressed messages, which etcd's clients do not send.
 
+mod body;
 pub(crate) mod budget;
 pub(crate) mod call;
 pub(crate) mod client_version;
@@ -26,16 +27,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::{HeaderValue, Request, Response};
-use http_body_util::combinators::BoxBody;
-use http_body_util::{BodyExt, Either};
-use hyper::body::{Bytes, Incoming};
+use http_body_util::BodyExt;
+use hyper::body::Bytes;
 use prost::Message;
+use prost::bytes::Buf;
 use tokio::runtime::Handle;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 use tonic::Status;
 use tonic::body::Body;
 
+pub(crate) use self::body::{Remote, RequestBody};
 use self::budget::{Budget, Held, Share};
 use self::call::Call;
 use self::counters::Calls;
@@ -63,9 +65,6 @@ const STREAM_BYTES: usize = 16 << 20;
 pub(crate) type Deliver<'a, O> = &'a mut dyn FnMut(&O) -> Result<(), Status>;
 
 const CONTENT_TYPE: HeaderValue = HeaderValue::from_static("application/grpc");
-
-/// The gRPC messages of a request: from a connection, or from the JSON gateway.
-pub(crate) type RequestBody = Either<Incoming, BoxBody<Bytes, Status>>;
 
 /// Reads requests within the limits of a member, and runs their handlers.
 pub(crate) struct Intake {
@@ -116,7 +115,7 @@ impl Intake {
         F: Future<Output = Result<Reply, Status>> + Send,
     {
         let share = share(&request);
-        let call = Call::begin(&self.calls, &request, &share, true);
+        let call = Call::begin(&self.calls, &request, true);
         let body = request.into_body();
         let of_handler = Arc::clone(&share);
         let trace = Arc::clone(&call.trace);
@@ -142,7 +141,7 @@ impl Intake {
         A: FnOnce(Deliver<'_, O>) -> Result<(), Status> + Send + 'static,
     {
         let share = share(&request);
-        let call = Call::begin(&self.calls, &request, &share, false);
+        let call = Call::begin(&self.calls, &request, false);
         let begun = call.run(async {
             let (message, _held) = self.read_in_time(request.into_body(), &share, &call.trace).await?;
             let reservation = share.reserve(STREAM_BYTES.min(share.limits().write_reply_bytes())).await?;
@@ -171,7 +170,7 @@ impl Intake {
     /// Refuses a call without reading it. The path may be anything, so only the usual methods are counted.
     pub(crate) async fn refuse(&self, request: Request<RequestBody>, error: Status) -> Response<Body> {
         let is_counted = Calls::is_listed(request.uri().path());
-        let call = is_counted.then(|| Call::begin(&self.calls, &request, &share(&request), true));
+        let call = is_counted.then(|| Call::begin(&self.calls, &request, true));
         drain(request.into_body()).await;
         call.into_iter().for_each(|call| call.end(Some(&error)));
         error.into_http()
@@ -187,7 +186,7 @@ impl Intake {
         let read = timeout(REQUEST_TIMEOUT, self.read(body, share, trace))
             .await
             .map_err(|_| errors::request_late())?;
-        let decoded = read.and_then(|(bytes, held)| Ok((message::<I>(&bytes)?, held)))?;
+        let decoded = read.and_then(|(bytes, held)| Ok((message::<I>(bytes.into())?, held)))?;
         trace.describe(&decoded.0);
         let authorized = caller::admit().await;
         if let Some(doubt) = throttle::check(trace, authorized.is_ok())?
@@ -209,20 +208,45 @@ impl Intake {
         trace: &Trace,
     ) -> Result<(Vec<u8>, Held), Status> {
         let mut bytes = Vec::new();
-        let mut held = share.hold(0, 0)?;
+        let mut held: Option<Held> = None;
         while let Some(frame) = body.frame().await {
             let frame = frame.map_err(|_| errors::request_cancelled())?;
-            // Trailers are ignored.
-            let Ok(data) = frame.into_data() else { continue };
-            held.merge(share.hold(data.len(), bytes.len())?);
-            bytes.extend_from_slice(&data);
+            // Trailers are ignored, and so is the empty frame with which some clients end a request.
+            let Some(data) = frame.into_data().ok().filter(|data| !data.is_empty()) else { continue };
+            let more = share.hold(data.len(), bytes.len())?;
+            match &mut held {
+                Some(held) => held.merge(more),
+                None => held = Some(more),
+            }
+            append_frame(&mut bytes, &data);
             if bytes.len() > PREFIX_BYTES + self.request_bytes_max() {
                 return Err(errors::too_large());
             }
         }
         trace.count_received(bytes.len());
-        Ok((bytes, held))
+        Ok((bytes, held.ok_or_else(no_message)?))
     }
+}
+
+/// Adds a frame to the bytes of a request. They get room for the whole message once half of it has arrived.
+fn append_frame(bytes: &mut Vec<u8>, data: &[u8]) {
+    let needed = bytes.len() + data.len();
+    if needed > bytes.capacity() {
+        let start = if bytes.is_empty() { data } else { &bytes[..] };
+        let claimed = start.first_chunk().map(|prefix| PREFIX_BYTES + message_length(*prefix));
+        // The claim of a client takes no more memory than a vector that doubles.
+        let capacity = claimed.filter(|claimed| *claimed >= needed).unwrap_or(usize::MAX).min(2 * needed);
+        bytes.reserve_exact(capacity - bytes.len());
+    }
+    bytes.extend_from_slice(data);
+}
+
+fn message_length([_, length @ ..]: [u8; PREFIX_BYTES]) -> usize {
+    u32::from_be_bytes(length) as usize
+}
+
+fn no_message() -> Status {
+    errors::malformed("the request has no message")
 }
 
 /// Runs a handler until the deadline, and starts the response. This is not generic, so that it is compiled once.
@@ -246,7 +270,7 @@ async fn respond(
 
 /// The share of the connection on which a request came.
 pub(crate) fn share(request: &Request<RequestBody>) -> Arc<Share> {
-    Arc::clone(request.extensions().get().expect("every connection adds its share to its requests"))
+    Arc::clone(&request.body().share)
 }
 
 /// Reads the rest of a request that is about to be refused. A response before the end of the request resets the
@@ -262,17 +286,17 @@ pub(crate) fn refused(call: Call, status: Status) -> Response<Body> {
 }
 
 /// Decodes a message that has its prefix.
-pub(crate) fn message<I: Bounded>(bytes: &[u8]) -> Result<I, Status> {
-    let (prefix, message) =
-        bytes.split_first_chunk().ok_or_else(|| errors::malformed("the request has no message"))?;
-    let [is_compressed, length @ ..]: [u8; PREFIX_BYTES] = *prefix;
+pub(crate) fn message<I: Bounded>(mut bytes: Bytes) -> Result<I, Status> {
+    let prefix: [u8; PREFIX_BYTES] = *bytes.first_chunk().ok_or_else(no_message)?;
+    let [is_compressed, ..] = prefix;
     if is_compressed != 0 {
         return Err(Status::unimplemented("messages must not be compressed"));
     }
-    if u32::from_be_bytes(length) as usize != message.len() {
+    bytes.advance(PREFIX_BYTES);
+    if message_length(prefix) != bytes.len() {
         return Err(errors::malformed("the message length does not match its prefix"));
     }
-    I::decode_bounded(message)
+    I::decode_bounded(bytes)
 }
 
 pub(crate) fn answered(body: Body) -> Response<Body> {

@@ -6,6 +6,7 @@
 //! prost stops at 100 nested messages, and each level of a transaction takes two. So this module follows the
 //! nesting of transactions itself, and prost decodes the rest with its limit in place.
 
+use prost::bytes::Bytes;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 use prost::{DecodeError, Message};
 use tonic::Status;
@@ -32,7 +33,9 @@ const PEER_URLS_MAX: usize = 128;
 /// A request message.
 pub(crate) trait Bounded: Message + Default + Described {
     /// Decodes the message. A message with repeated fields must override this and limit their elements.
-    fn decode_bounded(encoded: &[u8]) -> Result<Self, Status> {
+    ///
+    /// From a slice, prost would copy each key and value twice.
+    fn decode_bounded(encoded: Bytes) -> Result<Self, Status> {
         Self::decode(encoded).map_err(malformed)
     }
 }
@@ -83,31 +86,31 @@ impl Bounded for proto::WatchRequest {}
 impl Bounded for dkv::SpaceRequest {}
 
 impl Bounded for proto::MemberAddRequest {
-    fn decode_bounded(encoded: &[u8]) -> Result<Self, Status> {
+    fn decode_bounded(encoded: Bytes) -> Result<Self, Status> {
         decode_with_urls(encoded, 1)
     }
 }
 
 impl Bounded for proto::MemberUpdateRequest {
-    fn decode_bounded(encoded: &[u8]) -> Result<Self, Status> {
+    fn decode_bounded(encoded: Bytes) -> Result<Self, Status> {
         decode_with_urls(encoded, 2)
     }
 }
 
 impl Bounded for dkv::LinkRequest {
-    fn decode_bounded(encoded: &[u8]) -> Result<Self, Status> {
+    fn decode_bounded(encoded: Bytes) -> Result<Self, Status> {
         decode_short(encoded)
     }
 }
 
 impl Bounded for dkv::TakeoverSource {
-    fn decode_bounded(encoded: &[u8]) -> Result<Self, Status> {
+    fn decode_bounded(encoded: Bytes) -> Result<Self, Status> {
         decode_short(encoded)
     }
 }
 
 /// Decodes a request that lists addresses or prefixes.
-fn decode_short<M: Message + Default>(encoded: &[u8]) -> Result<M, Status> {
+fn decode_short<M: Message + Default>(encoded: Bytes) -> Result<M, Status> {
     /// More than any valid request. It also bounds the number of elements.
     const BYTES_MAX: usize = 16 << 10;
     if encoded.len() > BYTES_MAX {
@@ -117,9 +120,9 @@ fn decode_short<M: Message + Default>(encoded: &[u8]) -> Result<M, Status> {
 }
 
 impl Bounded for TxnRequest {
-    fn decode_bounded(encoded: &[u8]) -> Result<Self, Status> {
+    fn decode_bounded(encoded: Bytes) -> Result<Self, Status> {
         let mut txn = TxnRequest::default();
-        merge_txn(&mut txn, encoded, 0, &mut 0)?;
+        merge_txn(&mut txn, &encoded, 0, &mut 0)?;
         Ok(txn)
     }
 }
@@ -128,8 +131,8 @@ fn malformed(error: DecodeError) -> Status {
     errors::malformed(&error.to_string())
 }
 
-fn decode_with_urls<M: Message + Default>(encoded: &[u8], urls_field: u32) -> Result<M, Status> {
-    let mut rest = encoded;
+fn decode_with_urls<M: Message + Default>(encoded: Bytes, urls_field: u32) -> Result<M, Status> {
+    let mut rest = &encoded[..];
     let mut count = 0;
     while let Some(field) = next_field(&mut rest)? {
         count += usize::from(field.number == urls_field);
@@ -141,41 +144,38 @@ fn decode_with_urls<M: Message + Default>(encoded: &[u8], urls_field: u32) -> Re
 }
 
 /// Decodes into `txn`, which `depth` transactions enclose. `count` is the number of elements so far.
-fn merge_txn(
-    txn: &mut TxnRequest,
-    mut encoded: &[u8],
-    depth: usize,
-    count: &mut usize,
-) -> Result<(), Status> {
+fn merge_txn(txn: &mut TxnRequest, encoded: &Bytes, depth: usize, count: &mut usize) -> Result<(), Status> {
     const COMPARE: u32 = 1;
     const SUCCESS: u32 = 2;
     const FAILURE: u32 = 3;
     if depth > TXN_DEPTH_MAX {
         return Err(errors::refused(Refusal::TooManyOperations));
     }
-    while let Some(field) = next_field(&mut encoded)? {
+    let mut rest = &encoded[..];
+    while let Some(field) = next_field(&mut rest)? {
         *count += usize::from(matches!(field.number, COMPARE | SUCCESS | FAILURE));
         match (field.number, field.content) {
             _ if *count > TXN_ELEMENTS_MAX => return Err(errors::refused(Refusal::TooManyOperations)),
-            (SUCCESS, Some(op)) => txn.success.push(decode_op(op, depth, count)?),
-            (FAILURE, Some(op)) => txn.failure.push(decode_op(op, depth, count)?),
-            _ => txn.merge(field.encoded).map_err(malformed)?,
+            (SUCCESS, Some(op)) => txn.success.push(decode_op(&encoded.slice_ref(op), depth, count)?),
+            (FAILURE, Some(op)) => txn.failure.push(decode_op(&encoded.slice_ref(op), depth, count)?),
+            _ => txn.merge(encoded.slice_ref(field.encoded)).map_err(malformed)?,
         }
     }
     Ok(())
 }
 
-fn decode_op(mut encoded: &[u8], depth: usize, count: &mut usize) -> Result<RequestOp, Status> {
+fn decode_op(encoded: &Bytes, depth: usize, count: &mut usize) -> Result<RequestOp, Status> {
     const REQUEST_TXN: u32 = 4;
     let mut op = RequestOp::default();
-    while let Some(field) = next_field(&mut encoded)? {
+    let mut rest = &encoded[..];
+    while let Some(field) = next_field(&mut rest)? {
         if let (REQUEST_TXN, Some(nested)) = (field.number, field.content) {
             // Protobuf merges a message field that occurs twice.
             let mut txn = if let Some(Request::Txn(txn)) = op.request { txn } else { TxnRequest::default() };
-            merge_txn(&mut txn, nested, depth + 1, count)?;
+            merge_txn(&mut txn, &encoded.slice_ref(nested), depth + 1, count)?;
             op.request = Some(Request::Txn(txn));
         } else {
-            op.merge(field.encoded).map_err(malformed)?;
+            op.merge(encoded.slice_ref(field.encoded)).map_err(malformed)?;
         }
     }
     Ok(op)
@@ -229,9 +229,13 @@ mod tests {
     #[test]
     fn transactions_nest_as_deep_as_the_budget_of_operations() {
         let deepest = nested(TXN_OPS_MAX, Vec::new());
-        assert_eq!(TxnRequest::decode_bounded(&deepest).expect("etcd accepts it").encode_to_vec(), deepest);
+        assert_eq!(
+            TxnRequest::decode_bounded(deepest.clone().into()).expect("etcd accepts it").encode_to_vec(),
+            deepest
+        );
         for depth in [TXN_OPS_MAX + 1, 5000] {
-            let refusal = TxnRequest::decode_bounded(&nested(depth, Vec::new())).expect_err("it is too deep");
+            let refusal =
+                TxnRequest::decode_bounded(nested(depth, Vec::new()).into()).expect_err("it is too deep");
             assert_eq!(refusal.message(), "etcdserver: too many operations in txn request");
         }
     }
@@ -239,7 +243,8 @@ mod tests {
     #[test]
     fn nested_groups_do_not_overflow_the_stack() {
         const START_OF_GROUP_15: u8 = 15 << 3 | 3;
-        let refusal = TxnRequest::decode_bounded(&nested(TXN_OPS_MAX, vec![START_OF_GROUP_15; 100_000]));
+        let refusal =
+            TxnRequest::decode_bounded(nested(TXN_OPS_MAX, vec![START_OF_GROUP_15; 100_000]).into());
         assert_eq!(refusal.err().map(|status| status.code()), Some(Code::Internal));
     }
 
@@ -257,7 +262,7 @@ mod tests {
         fn shallow_transactions_decode_as_with_prost(first in fields(), second in fields()) {
             let twice = field(2, &[field(4, &first), field(4, &second)].concat());
             for encoded in [first, twice] {
-                prop_assert_eq!(TxnRequest::decode_bounded(&encoded).ok(), TxnRequest::decode(&encoded[..]).ok());
+                prop_assert_eq!(TxnRequest::decode_bounded(encoded.clone().into()).ok(), TxnRequest::decode(&encoded[..]).ok());
             }
         }
     }

@@ -2,8 +2,11 @@
 //!
 //! Keys and values stay in the store until their piece is due, and are then copied. Protobuf allows fields in any
 //! order, so a reply is an ordinary message with its small fields, followed by its keys and its nested replies.
+//!
+//! Most replies are small. Those are encoded at once, into the one buffer that is sent.
 
 use std::collections::VecDeque;
+use std::mem::take;
 use std::ops::Deref;
 use std::vec;
 
@@ -24,12 +27,17 @@ use crate::proto;
 /// The bytes before a gRPC message: whether it is compressed, and its length.
 pub(crate) const PREFIX_BYTES: usize = 5;
 
+/// A reply is encoded at once for as long as it fits into this size. No budget counts these bytes while the reply waits.
+const FRONT_BYTES_MAX: usize = 1 << 10;
+
 /// The field numbers of the key and the value in [`proto::KeyValue`].
 const KEY: u8 = 1;
 const VALUE: u8 = 5;
 
 /// A message that is not encoded yet.
 pub(crate) struct Reply {
+    /// The encoded bytes before the parts.
+    front: Vec<u8>,
     parts: VecDeque<Part>,
     /// The bytes that are still to be produced.
     length: usize,
@@ -88,21 +96,45 @@ pub(crate) struct Field {
 
 impl Reply {
     pub(crate) fn of(message: &impl Message) -> Reply {
-        Reply::encoded(message.encode_to_vec().into())
+        let length = message.encoded_len();
+        if length > FRONT_BYTES_MAX {
+            return Reply::encoded(message.encode_to_vec().into());
+        }
+        let mut reply = Reply::with_capacity(0);
+        message.encode(reply.extend_front(length)).expect("a vector grows");
+        reply
     }
 
     /// A message that is already encoded.
     pub(crate) fn encoded(bytes: Bytes) -> Reply {
-        // Most replies also get a prefix and a list.
-        let length = bytes.len();
-        let mut parts = VecDeque::with_capacity(3);
-        parts.push_back(Part::Encoded(bytes));
-        Reply { length, parts, reservation: None, stamp: None }
+        let mut reply = Reply::with_capacity(1);
+        reply.push_encoded(bytes);
+        reply
     }
 
     /// An empty run of messages, whose parts will bring their own prefixes.
     pub(crate) fn with_capacity(parts: usize) -> Reply {
-        Reply { length: 0, parts: VecDeque::with_capacity(parts), reservation: None, stamp: None }
+        let parts = VecDeque::with_capacity(parts);
+        Reply { front: Vec::new(), parts, length: 0, reservation: None, stamp: None }
+    }
+
+    /// Whether the next bytes can be appended to the front.
+    fn fits_front(&self, length: usize) -> bool {
+        self.parts.is_empty() && self.length + length <= FRONT_BYTES_MAX
+    }
+
+    /// Returns the front, to which the caller must append exactly `length` bytes.
+    fn extend_front(&mut self, length: usize) -> &mut Vec<u8> {
+        self.length += length;
+        self.front.reserve(length + PREFIX_BYTES);
+        &mut self.front
+    }
+
+    /// Turns the front into the first part.
+    fn split_off_front(&mut self) {
+        if !self.front.is_empty() {
+            self.parts.push_front(Part::Encoded(take(&mut self.front).into()));
+        }
     }
 
     /// Appends bytes that are already encoded.
@@ -119,8 +151,12 @@ impl Reply {
 
     /// Appends keys from a list.
     pub(crate) fn with_list(mut self, field: Field, kvs: Vec<KeyValue>) -> Reply {
-        if !kvs.is_empty() {
-            self.length += kvs.iter().map(|kv| field.encoded_len(kv)).sum::<usize>();
+        let length = kvs.iter().map(|kv| field.encoded_len(kv)).sum();
+        if self.fits_front(length) {
+            let front = self.extend_front(length);
+            kvs.iter().for_each(|kv| field.encode(kv, front));
+        } else if !kvs.is_empty() {
+            self.length += length;
             self.parts.push_back(Part::List(field, kvs.into_iter()));
         }
         self
@@ -137,9 +173,17 @@ impl Reply {
 
     /// Appends another reply as the field `number`.
     pub(crate) fn with_nested(mut self, number: u8, mut nested: Reply) -> Reply {
+        let length = field_len(nested.length);
+        if nested.parts.is_empty() && self.fits_front(length) {
+            let front = self.extend_front(length);
+            put_head(front, number, nested.length);
+            front.extend_from_slice(&nested.front);
+            return self;
+        }
         let mut head = Vec::new();
         put_head(&mut head, number, nested.length);
-        self.length += head.len() + nested.length;
+        head.extend_from_slice(&nested.front);
+        self.length += length;
         self.parts.push_back(Part::Encoded(head.into()));
         self.parts.append(&mut nested.parts);
         self
@@ -155,9 +199,12 @@ impl Reply {
 
     /// The revision in the header of one of etcd's replies, before it is [framed](Reply::framed).
     pub(crate) fn revision(&self) -> Option<i64> {
-        let Some(Part::Encoded(bytes)) = self.parts.front() else { return None };
+        let bytes = match self.parts.front() {
+            Some(Part::Encoded(bytes)) if self.front.is_empty() => &bytes[..],
+            _ => &self.front,
+        };
         // This message has only a header, and decoding skips the other fields.
-        let header = proto::CompactionResponse::decode(&bytes[..]).ok()?.header?;
+        let header = proto::CompactionResponse::decode(bytes).ok()?.header?;
         Some(header.revision).filter(|revision| *revision != 0)
     }
 
@@ -168,7 +215,7 @@ impl Reply {
         }
         let mut prefix = [0; PREFIX_BYTES];
         prefix[1..].copy_from_slice(&(self.length as u32).to_be_bytes());
-        self.parts.push_front(Part::Encoded(Bytes::copy_from_slice(&prefix)));
+        self.front.splice(..0, prefix);
         self.length += PREFIX_BYTES;
         Ok(self)
     }
@@ -185,6 +232,11 @@ impl Reply {
 
     /// Encodes up to [`PIECE_BYTES`]. The piece is shorter, or empty, after much was read and left out.
     pub(crate) fn next_piece(&mut self) -> Result<Vec<u8>, Status> {
+        if self.parts.is_empty() {
+            self.length = 0;
+            return Ok(take(&mut self.front));
+        }
+        self.split_off_front();
         let size = self.length.min(PIECE_BYTES);
         let mut piece =
             Piece { bytes: Vec::with_capacity(size), size, overflow: Vec::new(), scratch: Vec::new() };
@@ -358,7 +410,7 @@ impl Piece {
     }
 
     fn put_scratch(&mut self) {
-        let mut scratch = std::mem::take(&mut self.scratch);
+        let mut scratch = take(&mut self.scratch);
         let count = self.fill(&scratch);
         if count < scratch.len() {
             self.overflow.push(Bytes::copy_from_slice(&scratch[count..]));
@@ -415,6 +467,30 @@ mod tests {
                 bytes.extend(piece);
             }
             assert_eq!(RangeResponse::decode(&bytes[..]), Ok(expected));
+        }
+    }
+
+    #[test]
+    fn a_reply_is_the_same_whichever_of_its_fields_are_encoded_at_once() {
+        let header = proto::ResponseHeader { revision: 9, ..Default::default() };
+        let small = RangeResponse { header: Some(header.clone()), ..RangeResponse::default() };
+        for value_bytes in (0..FRONT_BYTES_MAX + 100).step_by(7) {
+            let key = kv(b"a", &vec![1; value_bytes]);
+            let range = || Reply::of(&small).with_list(KVS, vec![key.clone()]);
+            let op = || Reply::of(&()).with_nested(1, range());
+            let outer = proto::TxnResponse { header: Some(header.clone()), ..Default::default() };
+            let reply = Reply::of(&outer).with_nested(3, op()).with_nested(3, op());
+            assert_eq!(reply.revision(), Some(9));
+
+            let whole = proto::KeyValue { key: b"a".into(), value: vec![1; value_bytes], ..numbers(&key) };
+            let response = proto::Response::Range(RangeResponse { kvs: vec![whole], ..small.clone() });
+            let responses = vec![proto::ResponseOp { response: Some(response) }; 2];
+            let mut reply = reply.framed().expect("it is small");
+            let bytes = reply.next_piece().expect("a list cannot fail");
+            assert_eq!(reply.remaining(), 0);
+            assert_eq!(bytes[1..PREFIX_BYTES], ((bytes.len() - PREFIX_BYTES) as u32).to_be_bytes());
+            let decoded = proto::TxnResponse::decode(&bytes[PREFIX_BYTES..]);
+            assert_eq!(decoded, Ok(proto::TxnResponse { responses, ..outer }));
         }
     }
 

@@ -125,19 +125,24 @@ impl Authorities {
     /// Takes what came next, in pieces of any size.
     fn replace(&mut self, bytes: &mut [u8]) {
         let mut at = 0;
-        while let Some(byte) = bytes.get_mut(at) {
+        while let Some(&byte) = bytes.get(at) {
             let mut taken = 1;
             self.place = match self.place {
                 Place::Elsewhere => return,
-                Place::Preface(count) if *byte != PREFACE[count] => Place::Elsewhere,
+                Place::Preface(count) if byte != PREFACE[count] => Place::Elsewhere,
                 Place::Preface(count) if count + 1 < PREFACE.len() => Place::Preface(count + 1),
                 Place::Preface(_) => Place::Header(0),
                 Place::Header(count) => {
-                    self.header[count] = *byte;
-                    if count + 1 < FRAME_HEADER_BYTES { Place::Header(count + 1) } else { self.frame() }
+                    taken = (FRAME_HEADER_BYTES - count).min(bytes.len() - at);
+                    self.header[count..][..taken].copy_from_slice(&bytes[at..][..taken]);
+                    if count + taken < FRAME_HEADER_BYTES {
+                        Place::Header(count + taken)
+                    } else {
+                        self.frame()
+                    }
                 }
                 Place::PaddingLength(left) => {
-                    self.padding = usize::from(*byte);
+                    self.padding = usize::from(byte);
                     self.fields(left)
                 }
                 Place::Fields { before, left } if before > 0 => Place::Fields { before: before - 1, left },
@@ -146,8 +151,9 @@ impl Authorities {
                     self.skip(self.padding)
                 }
                 Place::Fields { left, .. } => {
-                    self.field.take(byte);
-                    Place::Fields { before: 0, left: left - 1 }
+                    let end = bytes.len().min(at + left);
+                    taken = self.field.take(&mut bytes[at..end]);
+                    Place::Fields { before: 0, left: left - taken }
                 }
                 Place::Skipped(left) => {
                     taken = left.min(bytes.len() - at);
@@ -215,7 +221,10 @@ struct Field {
 }
 
 impl Field {
-    fn take(&mut self, byte: &mut u8) {
+    /// Takes the first byte, or all that belong to a text. Returns how many that were.
+    fn take(&mut self, bytes: &mut [u8]) -> usize {
+        let mut taken = 1;
+        let byte = &mut bytes[0];
         self.part = match self.part {
             Part::Begin => {
                 // How many bits belong to the number, and whether a value follows.
@@ -252,12 +261,14 @@ impl Field {
                 }
             }
             Part::Text(left) => {
+                taken = left.min(bytes.len());
                 if self.is_authority {
-                    *byte = b'x';
+                    bytes[..taken].fill(b'x');
                 }
-                self.text(left - 1)
+                self.text(left - taken)
             }
         };
+        taken
     }
 
     fn text(&mut self, left: usize) -> Part {

@@ -3,13 +3,14 @@
 //! Connections that never send a request or stop answering pings are closed. A TLS port answers plain-text clients only
 //! with an error in their own protocol.
 
-use std::convert::Infallible;
+use std::future::ready;
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use http::StatusCode;
+use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
@@ -23,9 +24,9 @@ use super::authority::Legal;
 use super::cork::Corked;
 use super::sockets::{Listener, Socket};
 use super::workers::{Job, Workers};
-use super::{Api, Service};
+use super::{Answer, Api, Service};
 use crate::api::grpc::budget::Share;
-use crate::api::grpc::is_grpc;
+use crate::api::grpc::{Remote, RequestBody, is_grpc};
 use crate::api::limits::RequestLimits;
 use crate::api::web::response::{TEXT, text};
 use crate::tls::refusals::{self, Ends};
@@ -185,6 +186,18 @@ fn only_http() -> http::Response<Body> {
     Status::unimplemented("this port serves only HTTP: use an address from --listen-client-urls").into_http()
 }
 
+/// hyper moves the future of a response several times on its way into a task, so all of it is in one box.
+fn answer(api: Arc<Api>, service: Service, request: http::Request<RequestBody>) -> Answer {
+    let at_once = |response| -> Answer { Box::pin(ready(Ok(response))) };
+    match service {
+        Service::Grpc if !is_grpc(&request) => at_once(only_grpc()),
+        Service::Http if is_grpc(&request) => at_once(only_http()),
+        Service::All | Service::Grpc | Service::Http => api.answer(request),
+        Service::Watching => Box::pin(async move { Ok(api.web.page(&request).await) }),
+        Service::Nothing => at_once(requires_tls(&request)),
+    }
+}
+
 async fn serve_connection(
     server: &auto::Builder<TokioExecutor>,
     opened: Opened,
@@ -192,25 +205,11 @@ async fn serve_connection(
     api: &Arc<Api>,
 ) {
     let Opened { stream, service, uses_tls, name } = opened;
-    let share = Share::of_client(&api.router.intake.budget, ends.map(|ends| ends.remote));
-    let answer = service_fn(|mut request: http::Request<_>| {
-        request.extensions_mut().insert(Arc::clone(&share));
-        if uses_tls {
-            request.extensions_mut().insert(http::uri::Scheme::HTTPS);
-        }
-        if let Some(name) = &name {
-            request.extensions_mut().insert(name.clone());
-        }
-        let api = Arc::clone(api);
-        async move {
-            Ok::<_, Infallible>(match service {
-                Service::Grpc if !is_grpc(&request) => only_grpc(),
-                Service::Http if is_grpc(&request) => only_http(),
-                Service::All | Service::Grpc | Service::Http => api.answer(request).await,
-                Service::Watching => Box::pin(api.web.page(&request)).await,
-                Service::Nothing => requires_tls(&request),
-            })
-        }
+    let remote = Remote::new(ends.map(|ends| ends.remote), uses_tls, name);
+    let share = Share::of_client(&api.router.intake.budget, remote);
+    let answer = service_fn(|request: http::Request<Incoming>| {
+        let request = request.map(|frames| RequestBody::received(Arc::clone(&share), frames));
+        answer(Arc::clone(api), service, request)
     });
     let stream = Corked::new(stream);
     let mut connection = pin!(server.serve_connection(TokioIo::new(Legal::new(stream.clone())), answer));

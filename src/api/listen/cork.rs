@@ -16,6 +16,9 @@ use crate::tls::Stream;
 /// The size of the buffer. A connection has one only while bytes are unsent.
 const BUFFER_BYTES: usize = 64 << 10;
 
+/// The buffer begins with this size, which most replies fit. The allocator serves it much faster than the full size.
+const FIRST_BUFFER_BYTES: usize = 1 << 10;
+
 /// A stream with a write buffer. All clones belong to one task, so the lock is never contended.
 #[derive(Clone)]
 pub(crate) struct Corked(Arc<Mutex<Buffered>>);
@@ -93,7 +96,9 @@ impl AsyncWrite for Corked {
         }
         let before = buffered.buffer.len();
         let buffer = &mut buffered.buffer;
-        buffer.reserve_exact(BUFFER_BYTES - before);
+        let wanted = before + parts.iter().map(|part| part.len()).sum::<usize>();
+        let capacity = if wanted <= FIRST_BUFFER_BYTES { FIRST_BUFFER_BYTES } else { BUFFER_BYTES };
+        buffer.reserve_exact(capacity - before);
         for part in parts {
             buffer.extend_from_slice(&part[..part.len().min(BUFFER_BYTES - buffer.len())]);
         }

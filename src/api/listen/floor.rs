@@ -54,7 +54,7 @@ async fn range(request: Request<Incoming>, value_bytes: usize) -> Result<Respons
         return Err(Status::unimplemented("the floor serves only Range"));
     }
     let body = Limited::new(request.into_body(), REQUEST_BYTES_MAX).collect().await;
-    let RangeRequest { key, .. } = grpc::message(&body.map_err(|_| errors::too_large())?.to_bytes())?;
+    let RangeRequest { key, .. } = grpc::message(body.map_err(|_| errors::too_large())?.to_bytes())?;
     let response = RangeResponse {
         header: Some(ResponseHeader { cluster_id: u64::MAX, member_id: 1, revision: 2, raft_term: 1 }),
         kvs: vec![KeyValue {

@@ -8,7 +8,7 @@
 
 use std::time::Instant;
 
-use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode};
+use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode, Uri};
 use tonic::Code;
 use tracing::{Level, debug, enabled};
 
@@ -20,18 +20,26 @@ const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
 /// Longer names are not taken.
 const ID_BYTES_MAX: usize = 64;
 
-/// Answers a request, and logs it if the level is `debug`.
-pub(crate) async fn logged<I, O, F>(request: Request<I>, answer: impl FnOnce(Request<I>) -> F) -> Response<O>
-where
-    F: Future<Output = Response<O>>,
-{
-    if !enabled!(Level::DEBUG) {
-        return answer(request).await;
+/// What the log needs of a request that is being answered.
+pub(super) struct Entry {
+    id: HeaderValue,
+    begun: Instant,
+    uri: Uri,
+}
+
+impl Entry {
+    /// Returns `None` unless the level is `debug`.
+    pub(super) fn begin<B>(request: &Request<B>) -> Option<Box<Entry>> {
+        enabled!(Level::DEBUG).then(|| {
+            let id = named(request.headers()).unwrap_or_else(drawn);
+            Box::new(Entry { id, begun: Instant::now(), uri: request.uri().clone() })
+        })
     }
-    let id = named(request.headers()).unwrap_or_else(drawn);
-    let begun = Instant::now();
-    let uri = request.uri().clone();
-    let mut response = answer(request).await;
+}
+
+/// Logs a request if it has an entry, and adds its id to the response.
+pub(super) fn end<B>(entry: Option<Box<Entry>>, mut response: Response<B>) -> Response<B> {
+    let Some(Entry { id, begun, uri }) = entry.map(|entry| *entry) else { return response };
     let micros = u64::try_from(begun.elapsed().as_micros()).unwrap_or(u64::MAX);
     debug!(
         id = id.to_str().unwrap_or_default(),

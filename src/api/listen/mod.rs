@@ -17,12 +17,12 @@ mod log;
 pub(super) mod sockets;
 pub(super) mod workers;
 
+use std::convert::Infallible;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 
 use http::{Request, Response, Version};
-use hyper::body::Incoming;
 use tonic::body::Body;
 
 use self::descriptors::Limits;
@@ -31,6 +31,9 @@ use super::options::Options;
 use super::router::Router;
 use super::web::Web;
 use crate::node::client::Client;
+
+/// The future of a response.
+type Answer = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
 
 /// What a connection may be used for.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -76,15 +79,13 @@ impl Api {
         self.router.locks.unsettled.closed().await;
     }
 
-    async fn answer(&self, request: Request<Incoming>) -> Response<Body> {
-        // The future of a call is large, and is moved several times on its way into a task.
-        log::logged(request.map(RequestBody::Left), |request| -> Pin<Box<dyn Future<Output = _> + Send>> {
-            if request.version() == Version::HTTP_2 && is_grpc(&request) {
-                Box::pin(self.router.call(request))
-            } else {
-                Box::pin(self.web.answer(request))
-            }
-        })
-        .await
+    fn answer(self: Arc<Self>, request: Request<RequestBody>) -> Answer {
+        let entry = log::Entry::begin(&request);
+        // The two futures have their own boxes, so that a call does not pay for the larger one.
+        if request.version() == Version::HTTP_2 && is_grpc(&request) {
+            Box::pin(async move { Ok(log::end(entry, self.router.call(request).await)) })
+        } else {
+            Box::pin(async move { Ok(log::end(entry, self.web.answer(request).await)) })
+        }
     }
 }

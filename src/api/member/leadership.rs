@@ -10,14 +10,14 @@ use tonic::Status;
 
 use super::Member;
 use crate::api::errors;
-use crate::proto::metadata;
+use crate::api::headers::REQUIRE_LEADER;
 
 /// How many election timeouts a stream survives without a leader, as in etcd. A call waits as long for the first leader.
 const LEADERLESS_TIMEOUTS_MAX: u32 = 3;
 
 /// Whether the client wants an error from a member without a leader.
 pub(crate) fn requires_leader(headers: &HeaderMap) -> bool {
-    headers.get(metadata::REQUIRE_LEADER).is_some_and(|value| value == "true")
+    headers.get(&REQUIRE_LEADER).is_some_and(|value| value == "true")
 }
 
 impl Member {

@@ -29,6 +29,7 @@ use tonic::Status;
 use self::rates::Rates;
 use super::errors;
 use super::source::Source;
+use crate::auth::Caller;
 use crate::geo::Stamp;
 use crate::kv::{self, Revision};
 use crate::machine::{Command, Outcome, Response};
@@ -129,7 +130,9 @@ impl Member {
                 prefix.escape_ascii()
             )));
         }
-        let (response, stamp) = self.submit_as(command, &caller::current()).await?;
+        let caller = caller::identified();
+        let (response, stamp) =
+            self.submit_as(command, caller.as_deref().unwrap_or(&Caller::Anonymous)).await?;
         Ok((self.unless_refused(response)?, stamp))
     }
 

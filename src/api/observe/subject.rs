@@ -1,5 +1,6 @@
 //! What a request is about. Only this is copied from a request into a log, so no log can hold a value or a password.
 
+use crate::kv::Key;
 use crate::proto::watch_request::RequestUnion;
 use crate::proto::{self, AlarmAction, Request, dkv};
 
@@ -25,17 +26,17 @@ pub(crate) struct Subject {
 pub(super) struct Keys {
     /// The operation, in a transaction.
     pub(super) op: &'static str,
-    pub(super) key: Vec<u8>,
-    pub(super) range_end: Vec<u8>,
+    pub(super) key: Key,
+    pub(super) range_end: Key,
 }
 
 /// Cuts bytes to their limit, and not within a character of UTF-8.
-fn cut(bytes: &[u8]) -> Vec<u8> {
+fn cut(bytes: &[u8]) -> Key {
     if bytes.len() <= TEXT_BYTES_MAX {
-        return bytes.to_vec();
+        return bytes.into();
     }
     let end = (TEXT_BYTES_MAX - 3..=TEXT_BYTES_MAX).rfind(|at| bytes[*at] & 0xc0 != 0x80);
-    [&bytes[..end.unwrap_or(TEXT_BYTES_MAX)], b"..."].concat()
+    [&bytes[..end.unwrap_or(TEXT_BYTES_MAX)], b"..."].concat().as_slice().into()
 }
 
 impl Subject {
@@ -188,7 +189,7 @@ mod tests {
     #[test]
     fn a_long_key_is_cut_between_characters() {
         let key = format!("a{}", "é".repeat(TEXT_BYTES_MAX));
-        assert_eq!(cut(key.as_bytes()), format!("{}...", &key[..TEXT_BYTES_MAX - 1]).as_bytes());
+        assert_eq!(cut(key.as_bytes()).as_slice(), format!("{}...", &key[..TEXT_BYTES_MAX - 1]).as_bytes());
         assert_eq!(cut(&[0x80; TEXT_BYTES_MAX + 1]).len(), TEXT_BYTES_MAX + 3);
     }
 }

@@ -100,7 +100,7 @@ impl Streams {
         run: Box<dyn FnOnce(RequestBody, Writer) -> Handler + Send>,
     ) -> Response<Body> {
         let share = grpc::share(&request);
-        let call = Call::begin(&self.intake.calls, &request, &share, false);
+        let call = Call::begin(&self.intake.calls, &request, false);
         let Some(slot) = share.stream() else {
             grpc::drain(request.into_body()).await;
             let error = call.retries.reword(errors::too_many());

@@ -59,9 +59,8 @@ impl<I: Bounded> Reader<I> {
         self.held = None;
         let Some(request) = self.queue.recv().await else { return Ok(None) };
         self.held = Some(request.held);
-        grpc::message(&request.bytes)
-            .inspect(|message| self.trace.report(message, request.bytes.len()))
-            .map(Some)
+        let length = request.bytes.len();
+        grpc::message(request.bytes.into()).inspect(|message| self.trace.report(message, length)).map(Some)
     }
 
     /// Takes the memory of the latest request, for a handler that passes the request on.

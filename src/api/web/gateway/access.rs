@@ -8,12 +8,13 @@ use http::header::{
     ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN,
     ACCESS_CONTROL_REQUEST_HEADERS, HOST, ORIGIN, VARY,
 };
-use http::uri::{Authority, Scheme};
+use http::uri::Authority;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use tonic::Status;
 use tonic::body::Body;
 
 use super::responses;
+use crate::api::grpc::RequestBody;
 use crate::api::options::Options;
 use crate::api::web::response::{TEXT, text};
 
@@ -31,7 +32,7 @@ impl Access {
     }
 
     /// The response to a refused request or a CORS preflight. `None` lets the request through.
-    pub(super) fn intercept<B>(&self, request: &Request<B>) -> Option<Response<Body>> {
+    pub(super) fn intercept(&self, request: &Request<RequestBody>) -> Option<Response<Body>> {
         if !self.allows_host(request) {
             let reason =
                 "the host name of the request is not allowed: add it to --host-whitelist, or use TLS\n";
@@ -70,8 +71,8 @@ impl Access {
     }
 
     /// With TLS, the browser has checked the name against the member's certificate.
-    fn allows_host<B>(&self, request: &Request<B>) -> bool {
-        if self.hosts.is_empty() || request.extensions().get() == Some(&Scheme::HTTPS) {
+    fn allows_host(&self, request: &Request<RequestBody>) -> bool {
+        if self.hosts.is_empty() || request.body().share.remote.uses_tls {
             return true;
         }
         let header = || Authority::try_from(request.headers().get(HOST)?.as_bytes()).ok();

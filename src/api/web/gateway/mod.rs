@@ -1,6 +1,6 @@
 //! etcd's JSON gateway under `/v3` and `/v3beta`.
 //!
-//! The gateway turns a request into a gRPC request and passes it to [`Router::call`](crate::api::router::Router::call), with the extensions of its
+//! The gateway turns a request into a gRPC request and passes it to [`Router::call`](crate::api::router::Router::call), with the share of its
 //! connection. Limits, authentication and metrics therefore apply as they do to gRPC.
 //!
 //! | module | job |

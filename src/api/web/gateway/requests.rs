@@ -61,6 +61,7 @@ impl Requests {
     pub(super) async fn into_body(mut self, is_stream: bool) -> Result<(RequestBody, Failure), Status> {
         let first = timeout(REQUEST_TIMEOUT, self.next()).await.map_err(|_| errors::request_late())?;
         let failure = Failure::default();
+        let share = Arc::clone(&self.share);
         let body = if is_stream && first.is_ok() {
             Stream { next: Some(Box::pin(async { (first, self) })), failure: Arc::clone(&failure) }.boxed()
         } else {
@@ -68,7 +69,7 @@ impl Requests {
             let message = first?.unwrap_or(Bytes::from_static(&[0; PREFIX_BYTES]));
             Full::new(message).map_err(|never| match never {}).boxed()
         };
-        Ok((RequestBody::Right(body), failure))
+        Ok((RequestBody::transcoded(share, body), failure))
     }
 
     async fn next(&mut self) -> Result<Option<Bytes>, Status> {
