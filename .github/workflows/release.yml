@@ -14,7 +14,7 @@ jobs:
     container:
       image: rust:1.95-bookworm
       options: --init --privileged
-    timeout-minutes: 120
+    timeout-minutes: 240
     steps:
       - uses: actions/checkout@v4
       - uses: ./.github/actions/install
