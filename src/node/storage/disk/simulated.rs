@@ -50,6 +50,8 @@ struct State {
     fault: Option<(u64, Fault)>,
     is_off: bool,
     is_full: bool,
+    /// The most bytes that all named files may have.
+    capacity_bytes: Option<usize>,
     is_lying: bool,
 }
 
@@ -94,6 +96,12 @@ impl SimulatedDisk {
     /// Injects `fault` at the operation with this number, counting from 1. Replaces any fault set earlier.
     pub fn fail_at(&self, operation: u64, fault: Fault) {
         self.state().fault = Some((operation, fault));
+    }
+
+    /// Refuses writes that would take the named files beyond this size.
+    #[cfg(test)]
+    pub(crate) fn limit_to(&self, capacity_bytes: usize) {
+        self.state().capacity_bytes = Some(capacity_bytes);
     }
 
     /// Ends a [`Fault::Full`].
@@ -172,6 +180,17 @@ fn broken(what: &str) -> io::Error {
 }
 
 impl State {
+    /// Fails if a file cannot grow to this length.
+    fn require_space(&self, number: usize, length_bytes: usize) -> io::Result<()> {
+        let added_bytes = length_bytes.saturating_sub(self.files[number].bytes.len());
+        let used_bytes = || self.names.values().map(|number| self.files[*number].bytes.len()).sum::<usize>();
+        let is_too_large = self.capacity_bytes.is_some_and(|capacity| used_bytes() + added_bytes > capacity);
+        if added_bytes > 0 && (self.is_full || is_too_large) {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        Ok(())
+    }
+
     /// An operation begins. Returns how it fails, if it does but is to do something all the same.
     fn begin(&mut self) -> io::Result<Option<Fault>> {
         if self.is_off {
@@ -274,12 +293,9 @@ impl DiskFile for SimulatedFile {
     fn write_at(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let mut state = self.disk.state();
         let fault = state.begin()?;
-        let is_full = state.is_full;
-        let content = &mut state.files[self.number];
         let offset = usize::try_from(offset).map_err(|_| io::ErrorKind::FileTooLarge)?;
-        if is_full && offset + bytes.len() > content.bytes.len() {
-            return Err(io::ErrorKind::StorageFull.into());
-        }
+        state.require_space(self.number, offset + bytes.len())?;
+        let content = &mut state.files[self.number];
         if fault == Some(Fault::Broken) {
             return Err(broken("a write failed"));
         }
@@ -294,12 +310,9 @@ impl DiskFile for SimulatedFile {
         if let Some(Fault::PowerLoss | Fault::Broken) = state.begin()? {
             return Err(broken("the length cannot be changed"));
         }
-        let is_full = state.is_full;
         let length = usize::try_from(length_bytes).map_err(|_| io::ErrorKind::FileTooLarge)?;
+        state.require_space(self.number, length)?;
         let content = &mut state.files[self.number];
-        if is_full && length > content.bytes.len() {
-            return Err(io::ErrorKind::StorageFull.into());
-        }
         content.bytes.resize(length, 0);
         content.durable.resize(length, 0);
         content

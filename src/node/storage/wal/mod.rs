@@ -223,7 +223,7 @@ impl<D: Disk> Wal<D> {
         self.begin_batch(writes);
         let begins_segment = !self.batch_fits();
         if begins_segment {
-            self.begin_segment()?;
+            self.begin_segment(self.segment_bytes)?;
         }
         debug_assert!(self.batch_fits(), "a new segment has space for the batch that needs it");
         debug_assert!(
@@ -343,13 +343,13 @@ impl<D: Disk> Wal<D> {
         self.offset + frame_bytes(self.buffer.len()) <= self.capacity
     }
 
-    /// Switches to a new segment with space for the batch in the buffer.
-    fn begin_segment(&mut self) -> Result<(), AppendError> {
+    /// Switches to a new segment of at least `size_bytes`, with space for the batch in the buffer.
+    fn begin_segment(&mut self, size_bytes: usize) -> Result<(), AppendError> {
         assert!(self.failure.is_none(), "nothing is written after a failure");
         let number = self.segments.back().expect("a log has a segment").number + 1;
         let header = Header { log: self.id, number, first_batch: self.next_batch };
         let needed_bytes = frame_bytes(self.buffer.len());
-        match create_segment(&self.disk, header, &self.base, self.segment_bytes, needed_bytes) {
+        match create_segment(&self.disk, header, &self.base, size_bytes, needed_bytes) {
             Ok((file, capacity, offset)) => {
                 self.segments.push_back(Segment::new(number, self.base.purged.index));
                 self.file = file;

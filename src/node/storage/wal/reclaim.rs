@@ -5,7 +5,7 @@
 //! [archive](super::archive), a purged segment joins that, and the archive's oldest file becomes the spare.
 //!
 //! A segment is free only when a later segment starts after the purge. A log with few writes may take a long time to
-//! fill its current segment, so [`Wal::reclaim`] starts the next one early.
+//! fill its current segment, so [`Wal::reclaim`] starts the next one early. On a full disk, that one has only a header.
 //!
 //! The *spare* is the file that is prepared to become the log's next segment. The log's *base* is its state after the
 //! writes so far, except for the entries.
@@ -49,7 +49,7 @@ impl<D: Disk> Wal<D> {
         // The buffer is as large as the largest batch so far, so it is freed too.
         self.buffer = Vec::new();
         self.begin_batch(&[]);
-        let begun = if purged - free < PURGED_SEGMENTS_MIN { Ok(()) } else { self.begin_segment() };
+        let begun = if purged - free < PURGED_SEGMENTS_MIN { Ok(()) } else { self.begin_segment_early() };
         let reclaimed = match begun {
             // Without space for a new segment, those that are already free can still go.
             Ok(()) | Err(AppendError::Full) => {
@@ -58,6 +58,15 @@ impl<D: Disk> Wal<D> {
             Err(AppendError::Failed(error)) => Err(error),
         };
         reclaimed.map(|()| true).map_err(|error| self.fail(error))
+    }
+
+    /// Begins a segment only to free the purged ones before it.
+    fn begin_segment_early(&mut self) -> Result<(), AppendError> {
+        match self.begin_segment(self.segment_bytes) {
+            // The purged segments may be what fills the disk, and then no whole segment would ever fit.
+            Err(AppendError::Full) => self.begin_segment(0),
+            begun => begun,
+        }
     }
 
     /// Sets the disk space that the archive may take, and removes the files beyond it. Returns the previous budget.
@@ -141,9 +150,10 @@ impl<D: Disk> Wal<D> {
         Ok(())
     }
 
-    /// Makes a file the spare, or removes it if there is one.
+    /// Makes a file the spare, or removes it if there is one or the file is too short.
     fn discard(&self, name: &str, has_spare: &mut bool) -> io::Result<()> {
-        if *has_spare {
+        // A short spare would hide that the disk has no space for a whole segment.
+        if *has_spare || self.disk.open(name)?.length_bytes()? < self.segment_bytes as u64 {
             return self.disk.remove(name);
         }
         self.disk.rename(name, SPARE)?;

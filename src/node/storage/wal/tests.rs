@@ -172,6 +172,64 @@ fn a_full_disk_refuses_a_batch_and_takes_it_later() {
     assert_eq!(open(&disk).expect("it is intact").1, expected);
 }
 
+fn write_of_entry(index: u64) -> Write<Bytes> {
+    let id = EntryId::new(Term(1), Index(index));
+    let entry = Entry { id, payload: Payload::Command(Bytes::from(vec![7; 500])) };
+    Write { entries: vec![entry], ..Write::default() }
+}
+
+/// A log of three segments on a disk that has no space for a fourth. The last segment purges all entries.
+fn purged_log_on_a_full_disk() -> (SimulatedDisk, Wal<SimulatedDisk>, Durable<Bytes>) {
+    let disk = SimulatedDisk::new();
+    disk.limit_to(3 * SEGMENT + SEGMENT / 2);
+    let mut wal = Wal::create(disk.clone(), 1, &genesis(), SEGMENT).expect("the disk works");
+    let mut state = genesis();
+    while wal.segment() < 3 {
+        let write = write_of_entry(state.last().index.0 + 1);
+        state.apply(write.clone());
+        wal.append(&[write]).expect("the disk works");
+    }
+    let to = state.last();
+    let snapshot = Some(SnapshotMeta { last: to, ..state.snapshot.clone() });
+    let write = Write { snapshot, purge: Some(Purge { to, keep_suffix: true }), ..Write::default() };
+    state.apply(write.clone());
+    wal.append(&[write]).expect("the disk works");
+    assert!(prepare_spare(&disk, SEGMENT).is_err_and(|error| is_full(&error)));
+    (disk, wal, state)
+}
+
+#[test]
+fn a_log_that_has_filled_its_disk_frees_its_purged_segments() {
+    let (disk, mut wal, mut state) = purged_log_on_a_full_disk();
+    assert!(wal.reclaim().expect("the disk works"));
+    assert_eq!(open(&disk).expect("it is intact").1, state);
+    for _ in 0..8 {
+        let write = write_of_entry(state.last().index.0 + 1);
+        state.apply(write.clone());
+        wal.append(&[write]).expect("the purged segments have made space");
+        let spare_bytes = disk.open(SPARE).and_then(|spare| spare.length_bytes()).ok();
+        assert!(spare_bytes.is_none_or(|bytes| bytes == SEGMENT as u64), "a spare of {spare_bytes:?} bytes");
+    }
+    assert_eq!(open(&disk).expect("it is intact").1, state);
+}
+
+#[test]
+fn a_crash_while_a_full_disk_is_freed_loses_nothing() {
+    for operation in 1.. {
+        let (disk, mut wal, state) = purged_log_on_a_full_disk();
+        disk.fail_at(disk.operations() + operation, Fault::PowerLoss);
+        let is_complete = wal.reclaim().is_ok();
+        disk.crash(&mut Random::new(operation));
+        let (mut wal, found) = open(&disk).unwrap_or_else(|error| panic!("operation {operation}: {error}"));
+        assert_eq!(found, state, "operation {operation}");
+        if is_complete {
+            break;
+        }
+        wal.reclaim().expect("the disk works");
+        prepare_spare(&disk, SEGMENT).unwrap_or_else(|error| panic!("operation {operation}: {error}"));
+    }
+}
+
 /// After a change of any byte, the log is refused or complete. Only a change in its last batch may drop that batch.
 #[test]
 fn a_changed_byte_is_noticed() {
