@@ -7,7 +7,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::churn::RETRY_PAUSE;
-use super::error::{ClusterError, Error};
+use super::error::{ClusterError, Error, HarnessError};
 use super::nemesis::Nemesis;
 use super::requests::{endpoint, execute};
 use super::thread::StoppedThread;
@@ -74,6 +74,7 @@ impl Nemesis<'_> {
             self.announce(format!("links carry {kilobytes} kB/s, and {name} gets a burst of large writes"));
         let thin = LinkFaults { bytes_per_second: Some(1000 * kilobytes), ..LinkFaults::default() };
         self.proxy.set(|_, _| Some(thin));
+        self.make_room_for_bursts()?;
         let _burst = begin_burst(&self.members.slots[victim].client_address);
         self.expect_service(&what).await?;
         Ok(what)
@@ -82,11 +83,17 @@ impl Nemesis<'_> {
     /// Sends a burst to every member.
     pub(super) async fn send_bursts(&mut self) -> Result<String, Error> {
         let what = self.announce("every member gets a burst of large writes".to_owned());
+        self.make_room_for_bursts()?;
         let occupied = self.members.occupied().into_iter();
         let _bursts: Vec<_> =
             occupied.map(|slot| begin_burst(&self.members.slots[slot].client_address)).collect();
         self.expect_service(&what).await?;
         Ok(what)
+    }
+
+    fn make_room_for_bursts(&self) -> Result<(), HarnessError> {
+        let Some(disk) = self.disk else { return Ok(()) };
+        disk.grow_for_bursts().map_err(HarnessError::write(&disk.path))
     }
 
     /// Lets a fault last for some election timeouts. Some member must then acknowledge a small write.

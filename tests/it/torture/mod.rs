@@ -130,6 +130,18 @@ fn storage_and_address_faults_are_injected_and_survived() {
 }
 
 #[test]
+#[ignore = "slow"]
+fn the_small_disk_holds_the_log_of_many_bursts() {
+    let scratch = Scratch::new("torture-bursts");
+    let flags = "--seed 1 --minutes 0.4 --clients 2 --faults burst,full-disk";
+    let (status, summary) = torture(&scratch.join("out"), &Vec::from_iter(flags.split(' ')));
+    assert_eq!(status, Some(0), "{summary}");
+    if let Some(reason) = summary["skipped"].as_str() {
+        skip(&format!("needs all its faults: {reason}"));
+    }
+}
+
+#[test]
 fn members_on_disk_write_checkpoints_and_survive_kills() {
     let scratch = Scratch::new("torture-engines");
     let out = scratch.join("out");
