@@ -113,13 +113,16 @@ struct Survey {
     file: usize,
     start: Start,
     end: End,
-    /// Of each step when it happened, and the message that it took: from whom, and its name.
-    steps: Vec<(u64, Option<(NodeId, u64)>)>,
-    /// The first step in which each message left; the start is 0.
+    /// Of each step when it happened, and the message that it took.
+    steps: Vec<(u64, Option<Taken>)>,
+    /// The first step in which each name left; the start is 0.
     sent: BTreeMap<u64, u32>,
 }
 
-/// Names a message between two members.
+/// The sender of a received message, and the names of the message's parts.
+type Taken = (NodeId, Vec<u64>);
+
+/// Names a message between two members, or a part of one.
 fn name_of(from: NodeId, to: NodeId, content: impl Hash) -> u64 {
     let mut name = Fnv::default();
     (from, to).hash(&mut name);
@@ -127,27 +130,33 @@ fn name_of(from: NodeId, to: NodeId, content: impl Hash) -> u64 {
     name.finish()
 }
 
-/// Names a Raft message. A server [joins](crate::host::turn) appends, and the result has the name of the last of them.
-fn name_of_message(envelope: &Envelope<Bytes>) -> u64 {
+/// Names the parts of a Raft message. A server [joins](crate::host::turn) appends, so the parts of one may come from
+/// several steps. They are each entry with its predecessor, and the commit index with the last entry.
+fn names_of_message(envelope: &Envelope<Bytes>) -> Vec<u64> {
     let Envelope { from, to, term, message } = envelope;
-    if let Message::AppendEntries { entries, leader_commit, .. } = message
-        && let Some(last) = entries.last()
-    {
-        return name_of(*from, *to, (term, last, leader_commit));
+    let Message::AppendEntries { prev, entries, leader_commit } = message else {
+        return vec![name_of(*from, *to, envelope)];
+    };
+    let mut names = Vec::with_capacity(entries.len() + 1);
+    let mut previous = *prev;
+    for entry in entries {
+        names.push(name_of(*from, *to, (term, previous, entry)));
+        previous = entry.id;
     }
-    name_of(*from, *to, envelope)
+    names.push(name_of(*from, *to, (term, previous, leader_commit, entries.is_empty())));
+    names
 }
 
-fn taken_from(input: &Input) -> Option<(NodeId, u64)> {
+fn taken_from(input: &Input) -> Option<Taken> {
     let Input::Packet(packet) = input else { return None };
     match packet {
-        Packet::Raft { envelope, .. } => Some((envelope.from, name_of_message(envelope))),
+        Packet::Raft { envelope, .. } => Some((envelope.from, names_of_message(envelope))),
         // The executor says this, and not the replica.
         Packet::Forward {
             forward: Forward::Answer { outcome: Err(Failure::Refused(Refusal::NoRoom)), .. },
             ..
         } => None,
-        Packet::Forward { from, to, forward } => Some((*from, name_of(*from, *to, forward))),
+        Packet::Forward { from, to, forward } => Some((*from, vec![name_of(*from, *to, forward)])),
     }
 }
 
@@ -160,7 +169,7 @@ impl Survey {
         let mut steps = Vec::new();
         let mut sent = BTreeMap::new();
         let mut note = |number: u32, effects: &Effects| {
-            let messages = effects.messages.iter().map(name_of_message);
+            let messages = effects.messages.iter().flat_map(names_of_message);
             let forwards = effects.forwards.iter().map(|(to, forward)| name_of(id, *to, forward));
             messages.chain(forwards).for_each(|name| {
                 sent.entry(name).or_insert(number);
@@ -178,6 +187,11 @@ impl Survey {
         }
         let end = recording.end().unwrap_or(End::Torn { rest_bytes: 0 });
         Ok(Survey { file, start, end, steps, sent })
+    }
+
+    /// The first step by which all these names had left.
+    fn step_of(&self, names: &[u64]) -> Option<u32> {
+        names.iter().try_fold(0, |latest, name| Some(latest.max(*self.sent.get(name)?)))
     }
 
     /// Whether nothing of what the member did since this start is missing.
@@ -216,7 +230,7 @@ impl Plan {
         for (track, lives) in tracks.iter_mut().zip(members.values()) {
             for (survey, (_, first)) in lives.iter().zip(&track.lives) {
                 for (event, (time_us, taken)) in (*first as usize + 1..).zip(&survey.steps) {
-                    let Some((from, name)) = taken else { continue };
+                    let Some((from, names)) = taken else { continue };
                     let Some((sender, others)) = members
                         .iter()
                         .enumerate()
@@ -225,7 +239,7 @@ impl Plan {
                         unseen += 1;
                         continue;
                     };
-                    let needs = needs_of(others, &begun[sender], *name, *time_us);
+                    let needs = needs_of(others, &begun[sender], names, *time_us);
                     unseen += u64::from(needs.is_none_or(|count| count == NEVER));
                     track.events[event].1 = needs.map(|count| (sender as u32, count));
                 }
@@ -297,10 +311,10 @@ impl Plan {
 }
 
 /// What must have happened to the sender of a message, in which the lives in `others` began at `begun`, before it can be taken at this time.
-fn needs_of(others: &[Survey], begun: &[u32], name: u64, time_us: u64) -> Option<u32> {
+fn needs_of(others: &[Survey], begun: &[u32], names: &[u64], time_us: u64) -> Option<u32> {
     let mut lives = others.iter().zip(begun);
-    if let Some((survey, first)) = lives.find(|(survey, _)| survey.sent.contains_key(&name)) {
-        return Some(first + survey.sent[&name] + 1);
+    if let Some(sent_at) = lives.find_map(|(survey, first)| Some(first + survey.step_of(names)?)) {
+        return Some(sent_at + 1);
     }
     // It left while nothing was recorded: before the first start, or after what is left of a recording. It may have been on its way
     // while its sender started again, so that is not always the recording of this time.
@@ -397,6 +411,30 @@ impl<S: Source> Reel<S> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::raft::{Entry, EntryId, Index, Payload, Term};
+
+    /// The names of an append with one command for each letter.
+    fn append(prev_term: u64, prev_index: u64, commands: &str, commit: u64) -> Vec<u64> {
+        let entry = |(index, command): (u64, u8)| Entry {
+            id: EntryId::new(Term(2), Index(index)),
+            payload: Payload::Command(Bytes::from(vec![command])),
+        };
+        let entries = (prev_index + 1..).zip(commands.bytes()).map(entry).collect();
+        let prev = EntryId::new(Term(prev_term), Index(prev_index));
+        let message = Message::AppendEntries { prev, entries, leader_commit: Index(commit) };
+        names_of_message(&Envelope { from: NodeId(0), to: NodeId(1), term: Term(2), message })
+    }
+
+    #[test]
+    fn a_joined_append_counts_as_sent_only_if_all_its_parts_were() {
+        let sent = [append(1, 4, "ab", 3), append(2, 6, "c", 4)].concat();
+        let was_sent = |names: Vec<u64>| names.iter().all(|name| sent.contains(name));
+        assert!(was_sent(append(1, 4, "abc", 4)));
+        assert!(!was_sent(append(2, 4, "abc", 4)), "another predecessor");
+        assert!(!was_sent(append(1, 4, "xbc", 4)), "another first entry");
+        assert!(!was_sent(append(1, 4, "abc", 5)), "another commit index");
+        assert!(!was_sent(append(2, 7, "", 4)), "no entries");
+    }
 
     /// Members with the times of what happened to them, and for each thing the member and the number of things that it needs.
     fn plan(tracks: &[&[(u64, Needs)]]) -> Plan {
