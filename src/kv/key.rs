@@ -88,7 +88,8 @@ impl Borrow<[u8]> for Key {
 
 impl PartialEq for Key {
     fn eq(&self, other: &Key) -> bool {
-        self.as_slice() == other.as_slice()
+        // Clones of a long key share their bytes, and reading those would often miss the processor's caches.
+        core::ptr::eq(self.as_slice(), other.as_slice()) || self.as_slice() == other.as_slice()
     }
 }
 

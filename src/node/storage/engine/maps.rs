@@ -133,8 +133,8 @@ impl Maps {
         let place = match change.space {
             Space::Live => self.place_in_index(&change.key),
             PAST => self.place_in_index(&split_past_key(&change.key).0),
-            // New events and values arrive in order.
-            Space::Table(Table::Events) | Space::Values => {
+            // New events and values arrive in order. Those that are removed are old.
+            Space::Table(Table::Events) | Space::Values if matches!(change.slot, Some(Some(_))) => {
                 self.trees.other(change.space).place_near_end(&change.key)
             }
             space => self.trees.other(space).find(&change.key).0,
