@@ -37,7 +37,7 @@ impl Remote {
 /// The bytes of a request: from a connection, or from the JSON gateway.
 type Frames = Either<Incoming, BoxBody<Bytes, Status>>;
 
-/// It carries the connection's share, because an extension of the request would cost three allocations.
+/// The body of a request. It carries the connection's share, because an extension would cost three allocations.
 pub(crate) struct RequestBody {
     pub(crate) share: Arc<Share>,
     frames: Frames,

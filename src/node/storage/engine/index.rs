@@ -60,7 +60,7 @@ impl Index {
 
     /// Loads what a put of each key will read and change.
     pub(super) fn prefetch_puts<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
-        /// It follows every change.
+        /// It sorts after the id of every change.
         const LATEST: &[u8] = &[u8::MAX; 16];
         let entries = Index::prefetch(keys.map(|key| (self, key)));
         for (key, versions) in &entries {

@@ -46,7 +46,7 @@ struct Trees {
 pub(super) struct Previous {
     trees: Arc<Trees>,
     /// The changes since the switch, unless `divergence` is beyond its maximum.
-    lacks: Vec<(Place, Change)>,
+    missing: Vec<(Place, Change)>,
     /// The number of changes since the copies last shared all nodes.
     divergence: usize,
     /// The [`Path`] of the writer's latest key in the index. It is only a guess. Reads set it, so it is atomic.
@@ -142,7 +142,7 @@ impl Maps {
         if let Some(previous) = &mut self.previous {
             previous.divergence += 1;
             if previous.divergence <= DIVERGENCE_MAX {
-                previous.lacks.push((place, change.clone()));
+                previous.missing.push((place, change.clone()));
             }
         }
         Arc::make_mut(&mut self.trees).change(place, change).flatten()
@@ -167,14 +167,15 @@ impl Maps {
         let Some(previous) = self.previous.as_mut().filter(|previous| previous.divergence <= DIVERGENCE_MAX)
         else {
             let trees = Arc::clone(&self.trees);
-            let shared = Previous { trees, lacks: Vec::new(), divergence: 0, latest_path: AtomicU64::new(0) };
+            let shared =
+                Previous { trees, missing: Vec::new(), divergence: 0, latest_path: AtomicU64::new(0) };
             return self.previous.replace(Box::new(shared));
         };
         let trees = Arc::make_mut(&mut previous.trees);
-        let live = previous.lacks.iter().filter(|(_, change)| change.space == Space::Live);
+        let live = previous.missing.iter().filter(|(_, change)| change.space == Space::Live);
         trees.prefetch(live.map(|(_, change)| change.key.as_slice()).take(PREFETCHED_KEYS_MAX));
         // Both copies had the same shape before these changes, so each place is valid in its turn.
-        for (place, change) in previous.lacks.drain(..) {
+        for (place, change) in previous.missing.drain(..) {
             trees.change(place, change);
         }
         mem::swap(&mut self.trees, &mut previous.trees);
