@@ -420,7 +420,7 @@ async fn run_catch_up(arguments: &CatchUpArguments) -> Result<String, Error> {
     Ok(format!(
         "{before_per_second:.0} puts per second with all members, {without_per_second:.0} while a follower \
          was down and missed {misses} puts\n{during_per_second:.0} puts per second during its catch-up of \
-         {catch_up_s:.1} s: {:.0} % less than with all members\n",
-        100.0 * loss,
+         {catch_up_s:.1} s: {:.2} times the rate with all members\n",
+        1.0 - loss,
     ))
 }
