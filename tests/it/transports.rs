@@ -22,7 +22,7 @@ use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::oneshot;
 
 use crate::kit::in_process::{MEMBERS, SHORT_REQUEST_TIMEOUT, put, settings};
-use crate::kit::{Scratch, dkv, eventually_async};
+use crate::kit::{Scratch, bind_when_free, dkv, eventually_async};
 
 const UNRELIABLE: LinkProfile =
     LinkProfile { loss: 10, doubling: 100, delay: 200, delay_max: Duration::from_millis(40) };
@@ -87,11 +87,12 @@ async fn listen(kind: Kind, address: &str, certificates: &Path) -> Tcp {
         (kind != Kind::Tcp).then(|| Credentials::load(files, &[]).expect("the files are valid"));
     let mut links = Links::new(credentials);
     if matches!(kind, Kind::Quic | Kind::QuicOnly) {
-        let socket = UdpSocket::bind(address).expect("the port is free");
+        let socket = bind_when_free(async || UdpSocket::bind(address)).await;
         links = links.with_quic(socket, address).expect("the member has a certificate");
     }
-    let listener = TcpListener::bind(if kind == Kind::QuicOnly { "127.0.0.1:0" } else { address }).await;
-    Tcp::new(listener.expect("the port is reserved"), links)
+    let tcp_address = if kind == Kind::QuicOnly { "127.0.0.1:0" } else { address };
+    let listener = bind_when_free(async || TcpListener::bind(tcp_address).await).await;
+    Tcp::new(listener, links)
 }
 
 impl Cluster {

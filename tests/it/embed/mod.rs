@@ -15,7 +15,7 @@ use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
 use crate::kit::programs::{has, program};
-use crate::kit::{Scratch, eventually_async, free_address, succeed, succeed_in};
+use crate::kit::{Scratch, bind_when_free, eventually_async, free_address, succeed, succeed_in};
 
 const LIMIT: Duration = Duration::from_secs(60);
 
@@ -160,7 +160,9 @@ async fn three_members_outlive_the_stop_of_each() {
     for (name, _) in &cluster {
         members.remove(0).stop().await.expect("it stops");
         eventually_async("a put", async || attempt(&members[0], &format!("put k {name}")).await).await;
-        members.push(start(builder(name)).await);
+        let restarted = bind_when_free(async || builder(name).start().await).await;
+        ready(&restarted).await;
+        members.push(restarted);
         assert_eq!(etcdctl(&members[2], "get k").await, format!("k\n{name}\n"));
     }
 }

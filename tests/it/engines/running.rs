@@ -27,7 +27,7 @@ use tokio::task::JoinSet;
 use super::put;
 use crate::kit::engines::{DISK_WORKS, SMALL_CACHE_BYTES};
 use crate::kit::in_process;
-use crate::kit::{OFTEN, poll};
+use crate::kit::{OFTEN, bind_when_free, poll};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -95,8 +95,9 @@ impl Running {
                         Server::start_on_with(Arc::clone(disk), &settings, &extras, Hub::default()).await?
                     }
                     Site::Real(faults) => {
-                        let transport =
-                            Tcp::new(TcpListener::bind(&settings.note.told).await?, Links::default());
+                        let listener =
+                            bind_when_free(async || TcpListener::bind(&settings.note.told).await).await;
+                        let transport = Tcp::new(listener, Links::default());
                         let transport = Faulty { transport, faults: faults.clone(), seed: 0 };
                         Server::start_with(&settings, &extras, transport).await?
                     }

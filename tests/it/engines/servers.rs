@@ -1,5 +1,6 @@
 //! Servers on each engine, alone and in mixed clusters.
 
+use std::net::TcpListener;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
@@ -335,6 +336,21 @@ fn a_restart_converts_between_all_engines() {
 #[test]
 fn a_restart_converts_between_all_engines_at_level_1() {
     restarts_convert_the_store(1);
+}
+
+/// The listener stands for the copy that another test's child holds between its fork and its program.
+#[test]
+fn a_test_member_waits_for_a_port_that_is_still_open() {
+    let cluster = Cluster::new(1);
+    let copy = TcpListener::bind(&cluster.addresses[0]).expect("the port is free");
+    thread::spawn(move || {
+        thread::sleep(Duration::from_millis(200));
+        drop(copy);
+    });
+    let server = cluster.start(0, &extras(Memory));
+    server.put_all(0..1);
+    assert_has(&server.read(), 1);
+    server.stop();
 }
 
 /// Each transaction sets two keys to one value.

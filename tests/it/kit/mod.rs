@@ -62,7 +62,9 @@ pub(crate) use self::command::{
 pub(crate) use self::guard::{Guard, await_line};
 pub(crate) use self::http::{JSON, connect, get, http, try_http};
 pub(crate) use self::member::{Member, serve_command};
-pub(crate) use self::ports::{LAST_BLOCKED_PORT, cluster_ports, free_address, free_port, port_of};
+pub(crate) use self::ports::{
+    LAST_BLOCKED_PORT, bind_when_free, cluster_ports, free_address, free_port, port_of,
+};
 pub(crate) use self::process::Process;
 pub(crate) use self::scratch::{Scratch, change_file, copy_files, read_files};
 pub(crate) use self::small_disk::SmallDisk;

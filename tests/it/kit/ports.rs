@@ -1,9 +1,12 @@
 //! Ports on loopback that no other test uses.
 
+use std::fmt::Display;
 use std::net::TcpStream;
 use std::ops::Range;
 use std::process;
 use std::sync::atomic::{AtomicU32, Ordering};
+
+use super::eventually_async;
 
 /// Browsers refuse to connect to the ports of some other protocols. This is the highest of them.
 pub(crate) const LAST_BLOCKED_PORT: u32 = 10_080;
@@ -40,6 +43,14 @@ pub(crate) fn cluster_ports() -> u16 {
 /// A [free port](free_port), as `127.0.0.1:PORT`.
 pub(crate) fn free_address() -> String {
     format!("127.0.0.1:{}", free_port())
+}
+
+/// Repeats `bind` until it succeeds. Use it for a port on which this process may have listened before.
+///
+/// A process that another test is starting has a copy of every socket, until it runs its program. So a closed port can
+/// stay in use for a moment.
+pub(crate) async fn bind_when_free<T, E: Display>(mut bind: impl AsyncFnMut() -> Result<T, E>) -> T {
+    eventually_async("a free port", async || bind().await.map_err(|error| error.to_string())).await
 }
 
 /// The port of `HOST:PORT`.
