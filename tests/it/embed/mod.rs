@@ -160,7 +160,11 @@ async fn three_members_outlive_the_stop_of_each() {
     for (name, _) in &cluster {
         members.remove(0).stop().await.expect("it stops");
         eventually_async("a put", async || attempt(&members[0], &format!("put k {name}")).await).await;
-        let restarted = bind_when_free(async || builder(name).start().await).await;
+        let restart = async || match builder(name).start().await {
+            Err(error) if error.kind() == ErrorKind::Listen => Err(error),
+            started => Ok(started.expect("it starts")),
+        };
+        let restarted = bind_when_free(restart).await;
         ready(&restarted).await;
         members.push(restarted);
         assert_eq!(etcdctl(&members[2], "get k").await, format!("k\n{name}\n"));
