@@ -19,7 +19,7 @@ impl Level {
     /// Values apart from the index, limits on entries, queues for the locks of shards, and moves that can be cancelled.
     pub const QUEUES: Level = Level(3);
     /// Links that write under a new origin in each term, peers that begin every call with a handshake, quotas and
-    /// rate limits.
+    /// rate limits. Release 0.1.3 has this level, so a new command or row needs the next one.
     pub const EPOCHS: Level = Level(4);
     /// The highest level that this build can read.
     pub const LATEST: Level = Level::EPOCHS;

@@ -29,6 +29,15 @@ const PROBES: &[&str] = &[
 
 const PAGE: &[&str] = &["GET /", "GET /page.css", "GET /page.js", "GET /icon.svg", "GET /no-such-page"];
 
+const SCRIPTS: &[&str] = &[
+    "GET /usage.js",
+    "GET /chart.js",
+    "GET /format.js",
+    "GET /links.js",
+    "GET /logs.js",
+    "GET /overview.js",
+];
+
 #[test]
 fn a_member_keeps_its_routes_metrics_and_log_keys() {
     assert_covers("member", |dkv, facts| {
@@ -47,9 +56,7 @@ fn a_member_keeps_its_routes_metrics_and_log_keys() {
             let status: String = http(a.port, "GET /status", "", "").body.collect();
             json(status.as_bytes())["hash"].is_object().then_some(())
         });
-        for request in
-            [PROBES, PAGE, &["GET /usage.js", "GET /status", "HEAD /livez", "POST /health"]].concat()
-        {
+        for request in [PROBES, PAGE, SCRIPTS, &["GET /status", "HEAD /livez", "POST /health"]].concat() {
             add_response(facts, request, http(a.port, request, "", ""));
         }
         for request in PROBES {
@@ -79,7 +86,7 @@ const GATEWAY: &[(&str, &str)] = &[
     ("v3/kv", "range put deleterange txn compaction lease/revoke lease/timetolive lease/leases"),
     ("v3/lease", "grant revoke keepalive timetolive leases"),
     ("v3/cluster/member", "add remove update list promote"),
-    ("v3/maintenance", "alarm status defragment hash hashkv snapshot transfer-leadership"),
+    ("v3/maintenance", "alarm status defragment hash hashkv snapshot transfer-leadership downgrade"),
     ("v3/auth", "enable disable status authenticate"),
     ("v3/auth/user", "add get list delete changepw grant revoke"),
     ("v3/auth/role", "add get list delete grant revoke"),
@@ -120,7 +127,7 @@ fn survey_demo(dkv: &Program, facts: &mut Facts) {
     let faults = r#"{"apart": [], "down": [], "slow": ["n1"]}"#;
     add_response(facts, "PUT /faults", http(port, "PUT /faults", &authorization, faults));
     add_response(facts, "PUT /faults (no secret)", http(port, "PUT /faults", "", faults));
-    for request in [PAGE, &["GET /usage.js", "GET /demo.css", "GET /demo.js", "GET /faults"]].concat() {
+    for request in [PAGE, SCRIPTS, &["GET /demo.css", "GET /demo.js", "GET /faults"]].concat() {
         add_response(facts, request, http(port, request, "", ""));
     }
     add_events(facts, "GET /events", http(port, "GET /events", "", ""), "status");

@@ -16,9 +16,10 @@ pub(super) struct Release(pub(super) &'static str);
 pub(super) const V0_1_0: Release = Release("0.1.0");
 pub(super) const V0_1_1: Release = Release("0.1.1");
 pub(super) const V0_1_2: Release = Release("0.1.2");
+pub(super) const V0_1_3: Release = Release("0.1.3");
 
 /// All releases, oldest first.
-pub(super) const RELEASES: [Release; 3] = [V0_1_0, V0_1_1, V0_1_2];
+pub(super) const RELEASES: [Release; 4] = [V0_1_0, V0_1_1, V0_1_2, V0_1_3];
 
 /// The releases that have this feature level, and so have fixtures of its features.
 pub(super) fn releases_with_level(level: u8) -> impl Iterator<Item = Release> {
@@ -31,7 +32,8 @@ impl Release {
         match self {
             V0_1_0 => 1,
             V0_1_1 => 2,
-            _ => 3,
+            V0_1_2 => 3,
+            _ => 4,
         }
     }
 

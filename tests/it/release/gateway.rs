@@ -21,14 +21,32 @@ pub(super) fn call(member: &Member, header: &str, path: &str, request: &Value) -
     })
 }
 
+/// Sends a call once, and returns the answer or the error.
+pub(super) fn call_once(member: &Member, header: &str, path: &str, request: &Value) -> Value {
+    let response = http(member.port, &format!("POST /v3/{path}"), header, &request.to_string());
+    json(response.body.collect::<String>().as_bytes())
+}
+
+/// The `Authorization` header of a user of the fixtures. The member must be ready.
+pub(super) fn log_in(member: &Member, user: &str) -> String {
+    header(user, &call_once(member, "", "auth/authenticate", &credentials(user)))
+}
+
+fn credentials(user: &str) -> Value {
+    json!({"name": user, "password": format!("{user}-password")})
+}
+
+fn header(user: &str, login: &Value) -> String {
+    let token = login["token"].as_str().unwrap_or_else(|| panic!("{user}: {login}"));
+    format!("Authorization: {token}\r\n")
+}
+
 impl Logins {
     pub(super) fn new(member: &Member) -> Logins {
         let mut headers = BTreeMap::from([("", String::new())]);
         for user in ["root", "app"] {
-            let request = json!({"name": user, "password": format!("{user}-password")});
-            let response = call(member, "", "auth/authenticate", &request);
-            let token = response["token"].as_str().unwrap_or_else(|| panic!("{user}: {response}"));
-            headers.insert(user, format!("Authorization: {token}\r\n"));
+            let login = call(member, "", "auth/authenticate", &credentials(user));
+            headers.insert(user, header(user, &login));
         }
         Logins(headers)
     }

@@ -4,9 +4,13 @@
 mod accounts;
 mod api;
 mod commands;
+mod contexts;
 mod endpoints;
+mod etcd;
 mod fixtures;
+mod from_etcd;
 mod gateway;
+mod limits;
 mod links;
 mod mixed;
 mod operations;
@@ -18,6 +22,7 @@ mod shards;
 pub(crate) mod stored;
 mod stores;
 mod survey;
+mod takeover;
 
 use std::fs;
 use std::path::Path;

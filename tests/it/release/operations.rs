@@ -38,6 +38,8 @@ fn the_reports_of_load_and_space_keep_their_output() {
             })
         });
         facts.add_json("top", &top);
+        // The status names the problem of the backups only after the first attempt.
+        wait_while(|| metric(&member, "dkv_backup_failures_total") == 0.0);
         facts.add_requests(
             dkv,
             &member,
@@ -53,7 +55,6 @@ fn the_reports_of_load_and_space_keep_their_output() {
             ],
         );
 
-        wait_while(|| metric(&member, "dkv_backup_failures_total") == 0.0);
         let value = "x".repeat(40_000);
         let mut count = 0;
         let alarms = eventually("the alarm NOSPACE", || {
@@ -62,10 +63,17 @@ fn the_reports_of_load_and_space_keep_their_output() {
             Some(json(&dkv.retry(&member, "alarm list --json"))).filter(|list| list["alarms"][0].is_object())
         });
         facts.add_json("alarm list", &alarms);
+        facts.add_json("GET /status, backups", &get_json(&member, "/status")["backups"]);
+        add_metrics(facts, http(member.port, "GET /metrics", "", ""), |sample| sample.contains("_alarms{"));
         facts.add_requests(
             dkv,
             &member,
-            &[("alarm disarm (no space)", "alarm disarm --json"), ("status (alarm)", "status --json")],
+            &[
+                ("alarm disarm (no space)", "alarm disarm --json"),
+                ("status (alarm)", "status --json"),
+                ("status --cluster (failed backup)", "status --cluster --json"),
+                ("endpoint health (alarm)", "endpoint health --json"),
+            ],
         );
         facts.add_run(dkv, "doctor (alarm, failed backup)", &format!("doctor --json {}", member.endpoint()));
         let stopped = member.endpoint();
@@ -123,5 +131,7 @@ fn a_member_with_tls_keeps_its_metrics_and_clients_keep_their_variables() {
         put.env("DKV_CERT", "certs/client.crt").env("DKV_KEY", "certs/client.key");
         eventually("a put with the variables", || put.output().ok().filter(|output| output.status.success()));
         add_metrics(facts, http(metrics, "GET /metrics", "", ""), |sample| sample.starts_with("dkv_tls_"));
+        let status: String = http(metrics, "GET /status", "", "").body.collect();
+        facts.add_json("GET /status, certificates", &json(status.as_bytes())["certificates"]);
     });
 }

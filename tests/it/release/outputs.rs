@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Stdio;
 
 use super::fixtures::{V0_1_0, V0_1_1};
-use super::program::{eventually, initial_cluster};
+use super::program::{eventually, initial_cluster, start};
 use super::stored::unpack;
 use super::survey::{Facts, assert_covers};
 use super::{json, read, text};
@@ -173,6 +173,75 @@ fn commands_of_feature_level_2_keep_their_output() {
                 ("shard list (no shards)", "shard list"),
             ],
         );
+    });
+}
+
+#[test]
+fn the_commands_for_past_revisions_keep_their_output() {
+    assert_covers("history", |dkv, facts| {
+        let member = dkv.serve("a", &initial_cluster(&[("a", free_port())]), &[]);
+        member.await_ready();
+        let puts = String::from_iter((0..11).map(|number| format!(" 'put many/{number} value'")));
+        for line in
+            ["put key first", "put key second", "del key", &format!("txn then {puts}"), "put top value"]
+        {
+            dkv.ask(&member, line);
+        }
+        dkv.ask(&member, "snapshot save backup");
+        facts.add_run(dkv, "history --backup", "history key --backup backup --json");
+        facts.add_requests(
+            dkv,
+            &member,
+            &[
+                ("ls", "ls --json"),
+                ("ls --long", "ls --long --json"),
+                ("history", "history key --json"),
+                ("history (large revision)", "history many/ --prefix --json"),
+                ("undo --dry-run", "undo many/ --prefix --to 4 --dry-run --json"),
+                ("undo (not confirmed)", "undo key --mistake 4"),
+                ("undo", "undo key --mistake 4 --yes --json"),
+                ("undo (written again)", "undo key --mistake 3 --yes --json"),
+                ("undo --to", "undo key --to 2 --yes --json"),
+                ("undo --backup", "undo key --backup backup --yes --json"),
+                ("del (range)", "del many/ many0 --json"),
+                ("compact", "compact 5 --json"),
+                ("undo (compacted)", "undo key --to 2 --yes"),
+            ],
+        );
+    });
+}
+
+#[test]
+fn the_commands_for_locks_and_endpoints_keep_their_output() {
+    assert_covers("locks", |dkv, facts| {
+        let member = dkv.serve("a", &initial_cluster(&[("a", free_port())]), &[]);
+        member.await_ready();
+        let lock = format!("lock name --endpoints {}", member.endpoint());
+        facts.add_run(dkv, "lock (command exits with 7)", &format!("{lock} -- sh -c 'exit 7'"));
+        facts.add_run(dkv, "lock (no such command)", &format!("{lock} ./absent"));
+        let variables =
+            dkv.succeed(&format!("{lock} -- sh -c 'echo ${{ETCD_LOCK_KEY:+KEY}} ${{ETCD_LOCK_REV:+REV}}'"));
+        for variable in String::from_utf8_lossy(&variables).split_whitespace() {
+            facts.add("lock", &format!("sets ETCD_LOCK_{variable}"));
+        }
+        let (holder, held) =
+            start(&mut dkv.command(&format!("{lock} --json")), "").expect("the lock is free");
+        facts.add_json("lock", &json(held.as_bytes()));
+        facts.add_run(dkv, "lock --wait (held)", &format!("{lock} --wait 100ms"));
+        drop(holder);
+
+        facts.add_run(dkv, "version", "version");
+        facts.add_requests(
+            dkv,
+            &member,
+            &[
+                ("endpoint health", "endpoint health --cluster --json"),
+                ("endpoint status", "endpoint status --cluster --json"),
+            ],
+        );
+        let health = format!("endpoint health --json --endpoints {}", member.endpoint());
+        drop(member);
+        facts.add_run(dkv, "endpoint health (member down)", &health);
     });
 }
 

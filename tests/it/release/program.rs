@@ -67,6 +67,11 @@ impl Program {
         stdout
     }
 
+    /// The standard output of a client command that must succeed at its first attempt.
+    pub(crate) fn ask(&self, member: &Member, line: &str) -> Vec<u8> {
+        self.succeed(&format!("{line} --endpoints {}", member.endpoint()))
+    }
+
     /// Repeats a client command until it succeeds, for example while the cluster elects a leader.
     pub(crate) fn retry(&self, member: &Member, line: &str) -> Vec<u8> {
         let line = format!("{line} --endpoints {}", member.endpoint());
@@ -89,8 +94,19 @@ impl Program {
 }
 
 impl Member {
+    /// A server that the caller has started, such as etcd.
+    pub(crate) fn new(process: Guest, port: u16) -> Member {
+        Member { _process: process, port }
+    }
+
     pub(crate) fn endpoint(&self) -> String {
         format!("127.0.0.1:{}", self.port)
+    }
+
+    pub(crate) fn await_ready(&self) {
+        eventually("a ready member", || {
+            (http(self.port, "GET /readyz", "", "").status == "200").then_some(())
+        });
     }
 }
 

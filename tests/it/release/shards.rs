@@ -78,7 +78,7 @@ fn the_move_finishes_with_all_keys() {
 fn assert_move_finishes(release: Release) {
     let dkv = Program::current("move-finishes");
     let expected = release.expected()["shards"].take();
-    let members = start(&dkv, release, 0, 3);
+    let members = start(&dkv, release, 0, release.level().max(3));
     let mut kvs = items(&expected["kvs"]).to_vec();
     kvs.retain(|kv| kv["key"] != expected["deleted"]);
     wait_for(&members[0], "the end of the move, with each key on three replicas", |report| {
@@ -109,7 +109,7 @@ fn the_move_is_undone_if_it_still_does_not_fit() {
 fn assert_move_is_undone(release: Release) {
     let dkv = Program::current(&format!("move-undone-{}", release.0));
     let expected = release.expected()["shards"].take();
-    let members = start(&dkv, release, old_quota(release), 3);
+    let members = start(&dkv, release, old_quota(release), release.level().max(3));
     let report = wait_for(&members[0], "the end of the move", |report| {
         items(&report["moves"]).is_empty() && report["cancellation"]["is_automatic"] == true
     });
@@ -156,6 +156,7 @@ fn a_sharded_cluster_keeps_its_output_and_metrics() {
         let group = json(&dkv.retry(&member, "shard list key --json"))["group"].take();
         facts.add_watch(dkv, &member, &format!("watch k --prefix --shard {group} --rev 1 --json"));
         add_response(facts, "GET /shards", http(member.port, "GET /shards", "", ""));
+        add_response(facts, "GET /groups.js", http(member.port, "GET /groups.js", "", ""));
         add_metrics(facts, http(member.port, "GET /metrics", "", ""), |sample| !sample.starts_with("grpc_"));
         facts.add_requests(
             dkv,

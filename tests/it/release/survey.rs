@@ -71,13 +71,18 @@ impl Facts {
     /// Runs a command, and adds its exit code and, with `--json`, the keys of its output.
     pub(super) fn add_run(&mut self, dkv: &Program, subject: &str, line: &str) -> Output {
         let output = dkv.run(line);
+        self.add_output(subject, line, &output);
+        output
+    }
+
+    /// Like [`Facts::add_run`], for a command that the caller has run.
+    pub(super) fn add_output(&mut self, subject: &str, line: &str, output: &Output) {
         self.add(subject, &format!("exit code {}", output.status.code().unwrap_or(-1)));
         if line.contains("--json") {
             self.add_json_lines(subject, &output.stdout);
         }
         // The test harness shows this only if the test fails.
         eprint!("dkv {line}: {}\n{}", output.status, String::from_utf8_lossy(&output.stderr));
-        output
     }
 
     /// Like [`Facts::add_run`], for pairs of a subject and a client command that goes to `member`.
