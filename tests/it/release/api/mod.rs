@@ -3,7 +3,7 @@
 //! The files list what each release exported, and they are frozen. A compile error here means that a change breaks
 //! programs written for a release: fix the change, not these files.
 //!
-//! The files `*_0_1_1.rs` and `*_0_1_2.rs` pin what those releases added to the supported modules of
+//! The files `*_0_1_1.rs`, `*_0_1_2.rs` and `*_0_1_3.rs` pin what those releases added to the supported modules of
 //! `docs/reference/library.md`, and to the types that their signatures reach. The other files pin every public item of
 //! 0.1.0, hidden or not.
 //!
@@ -40,6 +40,8 @@ mod handoff;
 mod items_0_1_1;
 #[rustfmt::skip]
 mod items_0_1_2;
+#[rustfmt::skip]
+mod items_0_1_3;
 #[rustfmt::skip]
 mod kv_commands;
 #[rustfmt::skip]
