@@ -54,7 +54,8 @@ impl OldRelease {
         match self.version.as_str() {
             "0.1.0" => 1,
             "0.1.1" => 2,
-            _ => 3,
+            "0.1.2" => 3,
+            _ => 4,
         }
     }
 
@@ -155,6 +156,6 @@ mod tests {
     fn members_are_held_at_the_level_of_the_old_release() {
         let level =
             |version: &str| OldRelease { program: PathBuf::new(), version: version.to_owned() }.level();
-        assert_eq!(["0.1.0", "0.1.1", "0.1.2"].map(level), [1, 2, 3]);
+        assert_eq!(["0.1.0", "0.1.1", "0.1.2", "0.1.3"].map(level), [1, 2, 3, 4]);
     }
 }
