@@ -119,7 +119,7 @@ spec:
             matchLabels: { app.kubernetes.io/name: "dkv" }
       containers:
         - name: dkv
-          image: "localhost/dkv:0.1.3"
+          image: "localhost/dkv:0.1.4"
           imagePullPolicy: IfNotPresent
           resources:
             limits:
