@@ -5,9 +5,8 @@ use dkv::api::messages::{
 };
 use tonic::transport::{Channel, Endpoint};
 
-use crate::kit::connection::Connection;
 use crate::kit::grpc::call_kv;
-use crate::kit::{Cluster, eventually, free_port, printed};
+use crate::kit::{Cluster, await_cluster, eventually, free_port, printed};
 
 /// Enough values to exceed the usual size of a packet between members.
 const KEYS: usize = 20;
@@ -29,7 +28,7 @@ async fn what_a_deletion_returns_comes_through_every_member() {
     // A busy machine must not cause an election, which would leave the outcome of a write unknown.
     let start = |member| cluster.try_start_member(member, &[0, 1, 2], &["--election-timeout=5000"]);
     let members = [0, 1, 2].map(|member| start(member).expect("the member starts"));
-    Connection::to(&members[0]).await.put("elected", "").await;
+    await_cluster(&members);
     for endpoint in members.iter().map(|member| &member.address) {
         let endpoint = Endpoint::from_shared(format!("http://{endpoint}")).expect("the URL is valid");
         let member = endpoint.connect().await.expect("the server responds");

@@ -10,18 +10,18 @@ use dkv::shard::{self, Coordinator, Map, Next, Procedure, Reply, Request};
 use dkv::state_machine::{Proposal, StateMachine};
 use serde_json::{Value, json};
 
-use crate::kit::gateway::{PASSWORD, call, change, denies, enable, key, login, stream};
-use crate::kit::{Cluster, Dkv, Member, eventually, free_port, initial_cluster};
+use crate::kit::gateway::{PASSWORD, call, change, denies, enable, key, login, request, stream};
+use crate::kit::{Cluster, Dkv, Fault, Member, despite, free_port, initial_cluster};
 
 /// Checks reads and writes of keys that fall into different groups.
 fn enforces_the_role(member: &Member, app: &str) {
     for (number, path) in (4..16).flat_map(|number| [(number, "kv/put"), (number, "kv/range")]) {
-        eventually(path, || call(member, app, path, &key(&format!("a{number}"))).ok());
+        request(member, app, path, &key(&format!("a{number}")));
         denies(member, app, path, &key(&format!("b{number}")), "permission denied");
     }
     denies(member, "", "kv/put", &key("a0"), "user name is empty");
     let mut puts = Vec::from_iter((4..16).map(|number| json!({ "request_put": key(&format!("a{number}")) })));
-    eventually("a transaction", || call(member, app, "kv/txn", &json!({ "success": puts })).ok());
+    request(member, app, "kv/txn", &json!({ "success": puts }));
     puts.push(json!({ "request_put": key("b") }));
     denies(member, app, "kv/txn", &json!({ "failure": puts }), "permission denied");
     denies(member, app, "kv/range", &json!({ "key": "YQ==", "range_end": "AA==" }), "permission denied");
@@ -32,7 +32,7 @@ fn a_revocation_ends_a_watch(cluster: &Cluster, [root, app]: &[String; 2]) {
     let created = watch.next().expect("the watcher is created");
     assert_eq!([&created["result"]["created"], &created["result"]["canceled"]], [&json!(true), &Value::Null]);
     change(cluster.member(0), root, "user/revoke", json!({ "name": "app", "role": "app" }));
-    eventually("a put", || call(cluster.member(0), root, "kv/put", &key("a-watched")).ok());
+    request(cluster.member(0), root, "kv/put", &key("a-watched"));
     let last = watch.next().expect("the watcher is cancelled");
     assert!(last["result"]["cancel_reason"].to_string().contains("permission denied"), "{last}");
     denies(cluster.member(1), app, "kv/put", &key("a0"), "permission denied");
@@ -112,13 +112,16 @@ fn a_new_member_serves_no_keys_from_before_authentication() {
     let first = dkv.serve("a", &initial_cluster(&peers[..1]), &[]);
     // The replay must take a while.
     let put = json!({ "key": "YQ==", "value": "A".repeat(1 << 20) });
-    (0..20).for_each(|_| _ = eventually("a put", || call(&first, "", "kv/put", &put).ok()));
+    (0..20).for_each(|_| _ = request(&first, "", "kv/put", &put));
     enable(&first);
     let add = json!({ "peerURLs": [format!("http://127.0.0.1:{}", peers[1].1)], "isLearner": true });
     call(&first, &login(&first, "root"), "cluster/member/add", &add).expect("root adds members");
     let new = dkv.serve("b", &format!("{} --initial-cluster-state existing", initial_cluster(&peers)), &[]);
     let read = json!({ "key": "YQ==", "serializable": true, "keys_only": true });
-    denies(&new, "", "kv/range", &read, "user name is empty");
+    despite(Fault::MembershipChange, || {
+        let error = call(&new, "", "kv/range", &read).expect_err("the new member serves no key");
+        if error.contains("user name is empty") { Ok(()) } else { Err(error) }
+    });
 }
 
 fn apply(machine: &mut StateMachine, command: Vec<u8>) -> Option<Reply> {

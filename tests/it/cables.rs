@@ -93,12 +93,11 @@ fn run_client(host: &str, members: &[usize], arguments: &[&str]) -> (bool, Strin
     (output.status.success(), String::from_utf8_lossy(&printed).into_owned())
 }
 
-/// Repeats a put until it is acknowledged, and returns the revision that the first of `members` then reports.
+/// Waits until these members have a leader, and puts a key. Returns the revision that the first of them then reports.
 fn put(members: &[usize], value: &str) -> String {
-    assert!(
-        (0..5).any(|_| run_client(CLIENTS, members, &["put", "key", value]).0),
-        "no member accepts the put of {value}"
-    );
+    assert!((0..5).any(|_| run_client(CLIENTS, members, &["get", "key"]).0), "no member has a leader");
+    let (is_done, printed) = run_client(CLIENTS, members, &["put", "key", value]);
+    assert!(is_done, "{printed}");
     let (_, status) = run_client(CLIENTS, &members[..1], &["status", "--json"]);
     let status: Value = serde_json::from_str(&status).unwrap_or_else(|error| panic!("{status}: {error}"));
     status[0]["revision"].to_string()

@@ -8,7 +8,7 @@ use std::process::Stdio;
 
 use crate::kit::peers::{Peer, three_ports, trio};
 use crate::kit::programs::{has, program};
-use crate::kit::{Dkv, Guard, eventually, initial_cluster};
+use crate::kit::{Dkv, Fault, Guard, despite, eventually, initial_cluster, run};
 
 const VALUE: &str = "a-value-to-damage";
 const PASSED: &str = "dkv_corruption_checks_passed_total";
@@ -89,8 +89,9 @@ fn the_member_that_differs_raises_the_alarm_and_stops_serving() {
     assert!(page(&c, "/health").contains("ALARM CORRUPT"));
     assert!(page(&c, "/readyz").contains("[-]data_corruption"));
     assert_eq!(page(&c, "/livez/serializable_read"), "ok");
-    assert_eq!(a.ask(&dkv, "get key"), format!("key\n{VALUE}\n"));
-    b.ask(&dkv, "put other value");
+    // The corrupt member resigns if it leads.
+    assert_eq!(despite(Fault::Transfer, || dkv.try_request(&a, "get key")), format!("key\n{VALUE}\n"));
+    despite(Fault::Transfer, || dkv.try_request(&b, "put other value"));
     assert_eq!([&a, &b, &c].map(|member| member.metric("dkv_corrupt")), [0, 0, 1]);
     let doctor = dkv.run(&format!("doctor 127.0.0.1:{}", c.port()));
     assert!(String::from_utf8_lossy(&doctor.stdout).contains("alarm CORRUPT"), "{doctor:?}");
@@ -99,15 +100,14 @@ fn the_member_that_differs_raises_the_alarm_and_stops_serving() {
         return;
     }
     let endpoints = format!("--endpoints=127.0.0.1:{},127.0.0.1:{}", a.port(), b.port());
-    let await_output = |arguments: [&str; 2], text| {
-        eventually(text, || {
-            let output = program("etcdctl").arg(&endpoints).args(arguments).output().ok()?;
-            String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).contains(text).then_some(())
-        });
-    };
-    await_output(["alarm", "list"], "memberID:3 alarm:CORRUPT");
-    await_output(["alarm", "disarm"], "cannot be disarmed");
-    await_output(["move-leader", "3"], "Leadership transferred");
+    let etcdctl = |arguments: [&str; 2]| run(program("etcdctl").arg(&endpoints).args(arguments));
+    eventually("the alarm", || {
+        etcdctl(["alarm", "list"]).is_ok_and(|list| list.contains("memberID:3 alarm:CORRUPT"))
+    });
+    let refusal = etcdctl(["alarm", "disarm"]).expect_err("the alarm stays");
+    assert!(refusal.contains("cannot be disarmed"), "{refusal}");
+    let moved = despite(Fault::Transfer, || etcdctl(["move-leader", "3"]));
+    assert!(moved.contains("Leadership transferred"), "{moved}");
     eventually("the corrupt member resigns", || {
         (a.metric("etcd_server_is_leader") + b.metric("etcd_server_is_leader") == 1).then_some(())
     });
@@ -148,6 +148,7 @@ fn load_compaction_lag_mixed_engines_and_a_restore_raise_no_alarm() {
     c.ask(&dkv, "put key value");
     compact(&dkv, &a);
     drop(c);
+    a.await_ready();
     (0..3).for_each(|_| compact(&dkv, &a));
     drop((a, b));
     let members = trio(&dkv, ports, flags);
@@ -187,6 +188,6 @@ fn the_initial_check_does_not_wait_for_silent_peers() {
     let [b, c] = silent.each_ref().map(|listener| listener.local_addr().expect("the socket is bound").port());
     let cluster = initial_cluster(&[("a", three_ports()[0]), ("b", b), ("c", c)]);
     let member = dkv.serve("a", &format!("{cluster} --initial-corrupt-check"), &[]);
-    dkv.retry(&member, "get key --serializable");
+    dkv.try_request(&member, "get key --serializable").expect("the member serves local reads");
     assert_eq!(member.get("/readyz/data_corruption").status, 200);
 }

@@ -13,7 +13,8 @@ use serde_json::Value;
 use crate::kit::log_files::{batches, write_committed};
 use crate::kit::programs::{has, program};
 use crate::kit::{
-    Cluster, Member, Scratch, SmallDisk, change_file, copy_files, dkv, eventually, free_port, get, succeed,
+    Cluster, Fault, Member, Scratch, SmallDisk, change_file, copy_files, dkv, eventually, free_port, get,
+    move_leader, succeed,
 };
 
 /// Runs `dkv doctor`. Returns each finding as `[problem, place, reason]`, and whether the verdict is healthy.
@@ -53,9 +54,10 @@ fn damaged(fixture: &str) -> Scratch {
     scratch
 }
 
-/// Retries a put, because the leader may have been stopped.
+/// Waits for a leader, because the previous one may have been stopped, and puts a key.
 fn put(member: &Member) {
-    assert!((0..5).any(|_| member.succeeds(&["put", "key", "value"])));
+    member.await_ready();
+    member.put("key", "value");
 }
 
 #[test]
@@ -207,7 +209,8 @@ fn a_member_that_is_behind_or_comes_with_a_copy_is_stale() {
         "stale-member",
         "its directory is an older copy",
     );
-    a.retry(&["member", "remove", "c"]);
+    a.await_ready();
+    a.request(&["member", "remove", "c"]);
     eventually("the doctor finds nothing", || doctor(&[&a.address]).1.then_some(()));
 }
 
@@ -216,7 +219,7 @@ fn the_directory_of_a_removed_member_is_recognized() {
     let cluster = Cluster::new("doctor-removed");
     let [a, b, c] = [0, 1, 2].map(|member| cluster.start_member(member, &[0, 1, 2]));
     put(&a);
-    a.retry(&["member", "remove", "c"]);
+    a.request(&["member", "remove", "c"]);
     c.await_exit();
     let removed = cluster.directory(2);
     let neighbour = cluster.directory(0);
@@ -240,7 +243,7 @@ fn a_full_disk_is_found_by_its_member_and_by_its_directory() {
     put(&member);
     fs::write(&ballast, vec![1; 10 << 20]).expect("the disk has space");
     let value = "v".repeat(100_000);
-    while member.succeeds(&["put", "key", &value]) {}
+    while Fault::FullDisk.tolerate(member.try_request(&["put", "key", &value])).is_ok() {}
     member.await_log("the disk is full");
     assert_finds(&[&member.address], "full-disk", "gives up leadership or rejects writes");
     assert_finds(&[text(&directory)], "full-disk", "MiB are free");
@@ -266,13 +269,13 @@ fn one_full_disk_of_three_stops_nobody() {
     symlink(data_dir, cluster.directory(0)).expect("the path is unused");
     let mut members = [0, 1, 2].map(|member| cluster.start_member(member, &[0, 1, 2]));
     put(&members[0]);
-    eventually("a leads", || members[0].succeeds(&["move-leader", "a"]));
+    move_leader("a", &members.each_ref().map(Member::port));
     fs::write(&ballast, vec![1; 10 << 20]).expect("the disk has space");
     let value = "v".repeat(100_000);
     let port = members[0].port();
     let status = || get(port, "/status").text();
     let fills_disk = |_| {
-        members[1].run(&["put", "key", &value]);
+        drop(Fault::FullDisk.tolerate(members[1].try_request(&["put", "key", &value])));
         status().contains(r#""has_room":false"#)
     };
     assert!((0..2000).any(fills_disk), "the disk never fills");

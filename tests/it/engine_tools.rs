@@ -132,7 +132,7 @@ fn a_store_that_does_not_open_is_reported_before_the_first_checkpoint() {
     let directory = scratch.join("member");
     let flags = ["--engine", "redb", "--max-level", "1"];
     let member = start(&directory, &flags);
-    assert!((0..5).any(|_| member.succeeds(&["put", "key", VALUE])));
+    member.put("key", VALUE);
     member.stop();
     change_file(&store(&directory), |bytes| bytes.fill(1));
     let finding = &json(&["doctor", text(&directory)])["findings"][0];
@@ -141,7 +141,7 @@ fn a_store_that_does_not_open_is_reported_before_the_first_checkpoint() {
 
     fs::remove_file(store(&directory)).expect("the directory is writable");
     let member = start(&directory, &flags);
-    assert!((0..5).any(|_| member.prints(&["get", "key"]).contains(VALUE)));
+    assert!(member.request(&["get", "key"]).contains(VALUE));
 }
 
 #[test]
@@ -157,7 +157,7 @@ fn a_member_on_disk_can_be_recovered() {
         assert_eq!(json(&["wal", "verify", text(directory)])["sound"], true);
         let member = start(directory, &["--initial-cluster-token", "new"]);
         assert_eq!(member.metric(&format!("dkv_engine_info{{engine=\"{engine}\"}}")), 1);
-        assert!((0..5).any(|_| member.prints(&["get", "key"]).contains(VALUE)));
+        assert!(member.request(&["get", "key"]).contains(VALUE));
     });
 }
 

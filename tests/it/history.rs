@@ -3,7 +3,6 @@
 //! `etcd` compares the answers to single requests with those of etcd.
 
 use std::fs;
-use std::path::Path;
 use std::time::Duration;
 
 use dkv::api::messages::{
@@ -18,7 +17,7 @@ use tonic::{Code, Status};
 use crate::kit::backups::RESTORE;
 use crate::kit::grpc::assert_refused;
 use crate::kit::requests::{prefix, put, txn};
-use crate::kit::{Cluster, Member, Scratch, eventually_async, succeed_in};
+use crate::kit::{Cluster, Member, Scratch, await_cluster, eventually_async, succeed_in};
 
 const TXN: &str = "/etcdserverpb.KV/Txn";
 const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
@@ -27,24 +26,9 @@ const FUTURE: &str = "etcdserver: mvcc: required revision is a future revision";
 const QUOTA: &str = "--quota-backend-bytes=1000000";
 const QUOTA_BYTES: i64 = 1_000_000;
 
-/// Waits until the member has history. A compaction at a negative revision changes nothing.
-async fn await_history(member: &Member) {
-    let has_history =
-        async || compact(member, -1, false).await.is_err_and(|status| status.message() == COMPACTED);
-    eventually_async("the level rises", has_history).await;
-}
-
-async fn start(directory: &Path, flags: &[&str]) -> Member {
-    let member = Member::alone(directory, flags);
-    await_history(&member).await;
-    member
-}
-
-async fn start_all(cluster: &Cluster) -> [Member; 3] {
+fn start_all(cluster: &Cluster) -> [Member; 3] {
     let members = [0, 1, 2].map(|member| cluster.start_member(member, &[0, 1, 2]));
-    for member in &members {
-        await_history(member).await;
-    }
+    await_cluster(&members);
     members
 }
 
@@ -150,7 +134,7 @@ impl Recorded {
 #[tokio::test]
 async fn history_survives_a_restart_from_the_log_and_from_a_snapshot() {
     let scratch = Scratch::new("history-restart");
-    let mut member = start(scratch.path(), &[]).await;
+    let mut member = Member::alone(scratch.path(), &[]);
     let recorded = Recorded::write(&member).await;
     assert_eq!(compacted(&member).await, -1);
     recorded.check(&member, 0).await;
@@ -160,7 +144,7 @@ async fn history_survives_a_restart_from_the_log_and_from_a_snapshot() {
             defragment(&member).await;
         }
         drop(member);
-        member = start(scratch.path(), &[]).await;
+        member = Member::alone(scratch.path(), &[]);
         recorded.check(&member, oldest).await;
         assert_eq!(compacted(&member).await, oldest);
     }
@@ -170,9 +154,10 @@ async fn history_survives_a_restart_from_the_log_and_from_a_snapshot() {
 #[ignore = "slow"]
 async fn a_lagging_follower_gets_the_history_in_a_snapshot() {
     let cluster = Cluster::new("history-lagging");
-    let [a, b, c] = start_all(&cluster).await;
+    let [a, b, c] = start_all(&cluster);
     c.stop();
-    eventually_async("a member leads", async || read(&a, at(0)).await.is_ok()).await;
+    a.await_ready();
+    b.await_ready();
     let recorded = Recorded::write(&a).await;
     compact(&b, 5, false).await.expect("the compaction succeeds");
     // A member keeps its last entries for followers, unless they are large. These change no key.
@@ -186,8 +171,8 @@ async fn a_lagging_follower_gets_the_history_in_a_snapshot() {
     }
     // The leader still has appends in its queue for the follower, which could make a snapshot needless.
     drop((a, b));
-    let [_a, _b, c] = start_all(&cluster).await;
-    eventually_async("the follower catches up", async || read(&c, at(13)).await.is_ok()).await;
+    let [_a, _b, c] = start_all(&cluster);
+
     recorded.check(&c, 5).await;
     let mut files = fs::read_dir(cluster.directory(2)).expect("the directory exists").flatten();
     assert!(files.any(|file| file.file_name().to_string_lossy().starts_with("snapshot-")));
@@ -196,16 +181,16 @@ async fn a_lagging_follower_gets_the_history_in_a_snapshot() {
 #[tokio::test]
 async fn a_backup_has_the_history_unless_the_revision_is_bumped() {
     let scratch = Scratch::new("history-backup");
-    let old = start(&scratch.join("old"), &[]).await;
+    let old = Member::alone(&scratch.join("old"), &[]);
     let recorded = Recorded::write(&old).await;
     compact(&old, 5, false).await.expect("the compaction succeeds");
     succeed_in(scratch.path(), &format!("snapshot save backup --endpoints {}", old.address));
 
     succeed_in(scratch.path(), &format!("{RESTORE} --data-dir restored"));
-    recorded.check(&start(&scratch.join("restored"), &[]).await, 5).await;
+    recorded.check(&Member::alone(&scratch.join("restored"), &[]), 5).await;
 
     succeed_in(scratch.path(), &format!("{RESTORE} --data-dir bumped --bump-revision 1000"));
-    let bumped = start(&scratch.join("bumped"), &[]).await;
+    let bumped = Member::alone(&scratch.join("bumped"), &[]);
     assert_eq!(write(&bumped, put("k/0", 100)).await.expect("the write succeeds"), 1014);
     recorded.check(&bumped, 1013).await;
     assert_refused(read(&bumped, at(1012)).await, Code::OutOfRange, COMPACTED);
@@ -216,7 +201,7 @@ async fn a_backup_has_the_history_unless_the_revision_is_bumped() {
 #[tokio::test]
 async fn every_member_shows_a_client_its_own_write_and_compaction() {
     let cluster = Cluster::new("history-own");
-    let members = start_all(&cluster).await;
+    let members = start_all(&cluster);
     for (round, member) in members.iter().cycle().take(30).enumerate() {
         let local = |revision| RangeRequest { serializable: true, ..at(revision) };
         let revision = write(member, put("k/0", round)).await.expect("the write succeeds");
@@ -231,7 +216,7 @@ async fn every_member_shows_a_client_its_own_write_and_compaction() {
 #[tokio::test]
 async fn without_automatic_compaction_history_fills_the_quota_until_it_is_compacted() {
     let scratch = Scratch::new("history-quota");
-    let member = start(scratch.path(), &[QUOTA, "--auto-compaction=off"]).await;
+    let member = Member::alone(scratch.path(), &[QUOTA, "--auto-compaction=off"]);
     let overwrite = async || write(&member, put("k/0", 100_000)).await;
     for revision in 2..12 {
         assert_eq!(overwrite().await.expect("there is space"), revision);
@@ -253,7 +238,7 @@ async fn without_automatic_compaction_history_fills_the_quota_until_it_is_compac
 #[ignore = "slow"]
 async fn a_put_that_waits_for_a_compaction_goes_on_after_the_sweep() {
     let scratch = Scratch::new("history-sweep");
-    let member = start(scratch.path(), &[QUOTA]).await;
+    let member = Member::alone(scratch.path(), &[QUOTA]);
     for _ in 0..5 {
         for number in 0..14 {
             write(&member, put(&format!("k/{}", number % 7), 100_000)).await.expect("the live keys fit");
@@ -266,7 +251,7 @@ async fn a_put_that_waits_for_a_compaction_goes_on_after_the_sweep() {
 #[ignore = "slow"]
 async fn by_default_history_gives_way_to_live_keys() {
     let scratch = Scratch::new("history-default");
-    let member = start(scratch.path(), &[QUOTA]).await;
+    let member = Member::alone(scratch.path(), &[QUOTA]);
     for _ in 0..200 {
         write(&member, put("k/0", 50_000)).await.expect("overwrites never fill the store");
         let StatusResponse { db_size, db_size_in_use, errors, .. } = status(&member).await;
@@ -293,7 +278,7 @@ async fn by_default_history_gives_way_to_live_keys() {
 #[tokio::test]
 async fn periodic_retention_compacts_what_is_older_than_the_period() {
     let scratch = Scratch::new("history-periodic");
-    let member = start(scratch.path(), &["--auto-compaction-retention=2s"]).await;
+    let member = Member::alone(scratch.path(), &["--auto-compaction-retention=2s"]);
     write(&member, put("k/0", 1)).await.expect("the write succeeds");
     let replaced = Instant::now();
     write(&member, put("k/0", 2)).await.expect("the write succeeds");
@@ -306,7 +291,7 @@ async fn periodic_retention_compacts_what_is_older_than_the_period() {
 async fn revision_retention_keeps_that_many_revisions() {
     let scratch = Scratch::new("history-revisions");
     let member =
-        start(scratch.path(), &["--auto-compaction-mode=revision", "--auto-compaction-retention=20"]).await;
+        Member::alone(scratch.path(), &["--auto-compaction-mode=revision", "--auto-compaction-retention=20"]);
     for _ in 0..99 {
         let revision = write(&member, put("k/0", 1)).await.expect("the write succeeds");
         read(&member, at(1.max(revision - 20))).await.expect("the revision is not compacted");
@@ -334,7 +319,7 @@ async fn read_in_chunks(member: &Member, request: RangeRequest) -> Result<(Range
 #[ignore = "slow"]
 async fn ranges_and_their_streams_skip_the_keys_of_other_revisions() {
     let scratch = Scratch::new("history-stream");
-    let member = start(scratch.path(), &[]).await;
+    let member = Member::alone(scratch.path(), &[]);
     fill(&member, 0..1500, 1).await;
     transact(&member, txn([delete(RangeRequest { key: "k/00010".into(), ..at(0) })]))
         .await
@@ -380,7 +365,7 @@ async fn ranges_and_their_streams_skip_the_keys_of_other_revisions() {
 #[tokio::test]
 async fn the_limits_on_a_write_count_the_history_that_it_reads() {
     let scratch = Scratch::new("history-limits");
-    let member = start(scratch.path(), &[]).await;
+    let member = Member::alone(scratch.path(), &[]);
     fill(&member, 0..1000, 1).await;
     let old = fill(&member, 1000..1001, 1_000_000).await;
     transact(&member, txn([delete(at(0))])).await.expect("the delete succeeds");
@@ -409,7 +394,7 @@ struct Layer {
 #[tokio::test]
 async fn transactions_nest_128_levels_deep() {
     let cluster = Cluster::new("history-nested");
-    let members = start_all(&cluster).await;
+    let members = start_all(&cluster);
     let nested =
         |levels, innermost| (1..levels).fold(txn([innermost]), |inner, _| txn([Request::Txn(inner)]));
     let peel = |bytes: &[u8]| Layer::decode(bytes).expect("the message decodes");
@@ -437,7 +422,7 @@ async fn transactions_nest_128_levels_deep() {
 async fn level_1_keeps_only_the_latest_revision() {
     let scratch = Scratch::new("history-level-1");
     let member = Member::alone(scratch.path(), &["--max-level=1"]);
-    eventually_async("the member serves reads", async || read(&member, at(0)).await.is_ok()).await;
+
     let recorded = Recorded::write(&member).await;
     recorded.check(&member, 13).await;
     assert_eq!(compacted(&member).await, 13);
@@ -472,7 +457,7 @@ async fn level_1_keeps_only_the_latest_revision() {
 
     // The history begins where the level rises.
     drop(member);
-    let member = start(scratch.path(), &[]).await;
+    let member = Member::alone(scratch.path(), &[]);
     assert_eq!(write(&member, put("k/new", 2)).await.expect("the write succeeds"), 15);
     assert_refused(read(&member, at(13)).await, Code::OutOfRange, COMPACTED);
     let before = read(&member, RangeRequest { revision: 14, ..one("k/new") })

@@ -60,9 +60,10 @@ fn a_watch_and_a_keep_alive_outlive_their_member() {
     assert_eq!(early.json()["kv"]["mod_revision"], 2);
 
     cluster.members[0] = None;
+    cluster.member(1).await_ready();
     cluster.json(1, "put k1 after");
     let last = cluster.json(1, "put k2 after")["revision"].as_u64().expect("the value is a number");
-    // A put that was retried may have taken two revisions.
+    assert_eq!(last, 4);
     for revision in 3..=last {
         assert_eq!(early.json()["kv"]["mod_revision"], revision);
     }

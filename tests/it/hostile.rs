@@ -23,7 +23,7 @@ use sha2::{Digest, Sha256};
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpListener;
 
-use crate::kit::{Up, dkv, free_address, succeed};
+use crate::kit::{Fault, Up, dkv, free_address, run, succeed};
 
 /// The number of simultaneous connections, if the limit on file descriptors allows it.
 const CONNECTIONS: u64 = 10_000;
@@ -55,10 +55,8 @@ impl Target {
         let dkv = |arguments: &[&str]| {
             let mut dkv = dkv(arguments);
             dkv.args(["--endpoints", &self.up.endpoints[0]]).args(&self.up.credentials);
-            let mut outputs = (0..ATTEMPTS).filter_map(|_| dkv.output().ok());
-            let served = outputs.find(|output| output.status.success());
-            let served = served.unwrap_or_else(|| panic!("{phase}: the member serves no client"));
-            String::from_utf8(served.stdout).expect("the output is UTF-8")
+            let served = (0..ATTEMPTS).find_map(|_| Fault::Flood.tolerate(run(&mut dkv)).ok());
+            served.unwrap_or_else(|| panic!("{phase}: the member serves no client"))
         };
         assert_eq!(dkv(&["put", "well", phase]), "OK\n", "{phase}");
         assert_eq!(dkv(&["get", "well"]), format!("well\n{phase}\n"));

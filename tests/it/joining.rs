@@ -3,7 +3,7 @@
 use std::net::UdpSocket;
 
 use crate::kit::peers::{Peer, QUIC, SHORT_TIMEOUTS, seeds, spawn, three_ports, trio};
-use crate::kit::{Dkv, Guard, eventually, free_port};
+use crate::kit::{Dkv, Fault, Guard, despite, eventually, free_port};
 
 /// Three processes that bootstrap a cluster, each with the seeds in another order.
 fn bootstrap(dkv: &Dkv, flags: &str) -> [Peer; 3] {
@@ -79,7 +79,9 @@ fn a_joiner_keeps_its_ports_and_can_correct_its_address() {
     seed.ask(&dkv, "config set open-join on");
     let flags = format!("{} --learner", seeds(&[peer]));
     let unreachable = format!("{flags} --initial-advertise-peer-urls 127.0.0.1:{}", free_port());
-    spawn(&dkv, "b", free_port(), &unreachable).ask(&dkv, "status");
+    let joiner = spawn(&dkv, "b", free_port(), &unreachable);
+    eventually("the joiner", || dkv.try_request(&joiner, "status"));
+    drop(joiner);
     let run = || {
         let mut command =
             dkv.command(&format!("serve --until-input-ends --data-dir b {SHORT_TIMEOUTS} {flags}"));
@@ -107,12 +109,14 @@ fn a_spare_takes_the_vote_and_the_replicas_of_a_dead_member() {
     let peer = c.peer_port;
     drop((c, learner));
     a.await_members(&dkv, "learner dead, spare alive, voter alive, voter alive, voter dead");
+    a.await_ready();
     a.ask(&dkv, "config set dead-after 2s");
     a.ask(&dkv, "config set auto-replace on");
     a.await_members(&dkv, "voter alive, voter alive, voter alive");
     spawn(&dkv, "c", peer, &flags).await_failure(&dkv, "was removed from the cluster");
     // Every group now has a quorum without a second of its initial members.
     drop(b);
+    spare.await_ready();
     assert_eq!(spare.ask(&dkv, "get key --prefix").matches("value").count(), 8);
 }
 
@@ -132,6 +136,7 @@ fn only_a_lost_member_of_the_same_cluster_is_replaced() {
     replace("twin", free_port(), "--name c").await_failure(&dkv, "still runs");
     a.ask(&dkv, "config set open-join off");
     drop(c);
+    a.await_ready();
     replace("elsewhere", free_port(), "--name c").await_failure(&dkv, "open-join");
     replace("misnamed", ports[2], "--name b").await_failure(&dkv, "has run at that address");
     replace("foreign", ports[2], "--name c --initial-cluster-token other")
@@ -148,10 +153,12 @@ fn only_a_lost_member_of_the_same_cluster_is_replaced() {
     });
     drop(successor);
     let successor = replace("successor", ports[2], "--name c");
-    successor.ask(&dkv, "put other 1");
+    despite(Fault::Restart, || dkv.try_request(&successor, "put other 1"));
+    a.await_ready();
     assert_eq!(ids(), after);
     eventually("the successor is ready", || successor.get("/readyz").status == 200);
     drop(b);
+    successor.await_ready();
     assert_eq!(successor.ask(&dkv, "get key --prefix").matches("value").count(), 8);
 }
 

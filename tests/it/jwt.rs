@@ -14,10 +14,11 @@ use crate::kit::{Dkv, Member, eventually, free_port, initial_cluster, succeed};
 const SECRET: &[u8] = b"a secret that only this test uses\n";
 
 fn accepts(member: &Member, token: &str) -> bool {
-    eventually("a read", || match call(member, token, "kv/range", &key("a")) {
-        Ok(_) => Some(true),
-        Err(error) => error.contains("invalid auth token").then_some(false),
-    })
+    match call(member, token, "kv/range", &key("a")) {
+        Ok(_) => true,
+        Err(error) if error.contains("invalid auth token") => false,
+        Err(error) => panic!("{error}"),
+    }
 }
 
 fn part(token: &str, at: usize) -> Vec<u8> {
@@ -68,7 +69,7 @@ fn a_token_holds_for_its_algorithm_cluster_password_and_time() {
     change(&member, &root, "user/changepw", json!({ "name": "app", "password": PASSWORD }));
     assert!(!accepts(&member, &app));
 
-    dkv.retry(&member, &format!("snapshot save backup --user root:{PASSWORD}"));
+    dkv.request(&member, &format!("snapshot save backup --user root:{PASSWORD}"));
     drop(member);
     fs::remove_dir_all(dkv.path("a")).expect("the member has stopped");
     dkv.succeed(&format!("snapshot restore backup --name a --data-dir a --initial-cluster-token r {peers}"));
@@ -117,7 +118,7 @@ fn keys_of_openssl_sign_and_verify() {
     fs::write(dkv.path("signature"), part(&token, 2)).expect("the file is writable");
     openssl("dgst -sha512 -verify rsa.pub -signature signature message");
 
-    let member = dkv.serve("a", &flags("RS512,pub-key=rsa.pub"), &[]);
+    let member = dkv.serve("a", &flags("RS512,pub-key=rsa.pub"), &[]).ready();
     assert!(accepts(&member, &token));
     denies(&member, "", "auth/authenticate", &json!({ "name": "app", "password": PASSWORD }), "verify-only");
     for (options, expected) in [

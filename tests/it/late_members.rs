@@ -4,7 +4,9 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 
 use crate::kit::peers::{Peer, spawn, three_ports};
-use crate::kit::{Dkv, Guard, Member, TIMEOUT, eventually, free_port, initial_cluster, parse};
+use crate::kit::{
+    Dkv, Fault, Guard, Member, TIMEOUT, despite, eventually, free_port, initial_cluster, parse,
+};
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 
@@ -12,8 +14,8 @@ fn cluster_flag(ports: [u16; 3]) -> String {
     initial_cluster(&Vec::from_iter(NAMES.into_iter().zip(ports)))
 }
 
-fn await_latest_level(dkv: &Dkv, member: &Member) {
-    dkv.retry(member, "get key");
+fn await_latest_level(member: &Member) {
+    member.await_ready();
     eventually("the latest level", || parse(&member.get("/status").text())["level"] == 4);
 }
 
@@ -44,11 +46,11 @@ fn a_quorum_of_a_sharded_cluster_reaches_the_latest_level() {
     let dkv = Dkv::new("late-sharded");
     let ports = three_ports();
     let [a, _b] = [0, 1].map(|at| start(&dkv, ports, at, "--shards 2"));
-    await_latest_level(&dkv, &a);
+    await_latest_level(&a);
     a.ask(&dkv, "put key value");
     let c = start(&dkv, ports, 2, "--shards 2");
     drop(a);
-    assert!(c.ask(&dkv, "get key").contains("value"));
+    assert!(despite(Fault::Restart, || dkv.try_request(&c, "get key")).contains("value"));
 }
 
 #[test]
@@ -56,8 +58,8 @@ fn a_quorum_of_a_sharded_cluster_reaches_the_latest_level() {
 fn a_quorum_that_is_restored_from_level_1_reaches_the_latest_level() {
     let dkv = Dkv::new("late-restored");
     let source = dkv.serve("source", &(initial_cluster(&[("source", free_port())]) + " --max-level 1"), &[]);
-    dkv.retry(&source, "put key value");
-    dkv.retry(&source, "snapshot save backup");
+    dkv.request(&source, "put key value");
+    dkv.request(&source, "snapshot save backup");
 
     let ports = three_ports();
     let [a, _b] = [0, 1].map(|at| {
@@ -68,7 +70,7 @@ fn a_quorum_that_is_restored_from_level_1_reaches_the_latest_level() {
         ));
         start(&dkv, ports, at, "--initial-cluster-token new")
     });
-    await_latest_level(&dkv, &a);
+    await_latest_level(&a);
 }
 
 /// Makes the handshake of release 0.1.2 with member 1. Returns the connection and the text of the verdict.
@@ -104,11 +106,11 @@ fn the_level_rises_without_an_added_learner_and_keeps_older_releases_out() {
 
     drop(b);
     let _b = start(&dkv, ports, 1, "");
-    await_latest_level(&dkv, &a);
+    await_latest_level(&a);
     assert_eq!(early.read(&mut [0]).ok(), Some(0), "the raise closes the connection");
     let (_, refusal) = connect_as_old_release(ports[0], cluster, 3);
     assert!(refusal.contains("feature level 4") && refusal.contains("upgrade that member"), "{refusal}");
     a.await_log(&dkv, "member 3 runs a release that cannot read feature level 4. Upgrade that member");
 
-    await_latest_level(&dkv, &start(&dkv, ports, 2, ""));
+    await_latest_level(&start(&dkv, ports, 2, ""));
 }

@@ -42,12 +42,16 @@ fn an_expiry_deletes_all_keys_in_one_revision_and_never_early() {
     // On a busy machine the lease may expire before its keys are put.
     let (renewed, revision) = eventually("a lease with three keys", || {
         let id = cluster.grant(4);
-        let run = |line: String| cluster.dkv.run(&format!("{line} --lease {id} {}", cluster.endpoints()));
-        let has_keys = (0..3).all(|key| run(format!("put k{key} v")).status.success());
+        let has_lease = |line: String| match cluster.dkv.try_request(cluster.member(0), &line) {
+            Ok(_) => true,
+            Err(error) if error.contains("lease not found") || error.contains("has expired") => false,
+            Err(error) => panic!("{line}: {error}"),
+        };
+        let has_keys = (0..3).all(|key| has_lease(format!("put k{key} v --lease {id}")));
         let revision = cluster.json(1, "get k0")["kvs"][0]["mod_revision"].as_u64()? + 2;
         let sent = Instant::now();
-        let renewal = cluster.dkv.run(&format!("lease keep-alive {id} --once {}", cluster.endpoints()));
-        (has_keys && renewal.status.success()).then_some((sent, revision))
+        let is_renewed = has_lease(format!("lease keep-alive {id} --once"));
+        (has_keys && is_renewed).then_some((sent, revision))
     });
     let found = eventually("the expiry", || {
         let found = cluster.json(2, "get k --prefix");
@@ -135,6 +139,7 @@ fn the_remaining_time_survives_a_new_leader_and_a_restart_of_all_members() {
     });
     eventually("an age of ten seconds", || cluster.remaining(1, &id) <= 990);
     cluster.members[0] = None;
+    cluster.member(1).await_ready();
     cluster.json(1, "put key value");
     // Up to two election timeouts without a leader are given back.
     assert_at_most(&cluster, 992);

@@ -14,7 +14,7 @@ use dkv::node::wal::inspect;
 use dkv::raft::{Index, Payload};
 
 use crate::kit::releases::{expected, unpack};
-use crate::kit::{Dkv, Guard, Member, eventually, free_port, initial_cluster, parse};
+use crate::kit::{Dkv, Fault, Guard, Member, eventually, free_port, initial_cluster, parse, run};
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 const HELD: &str = "--max-level 1";
@@ -37,7 +37,10 @@ fn level(member: &Member) -> u8 {
 /// Asserts that these members accept writes and stay at level 1.
 #[track_caller]
 fn assert_held(dkv: &Dkv, members: &[Member]) {
-    members.iter().for_each(|member| drop(dkv.retry(member, "put held yes")));
+    for member in members {
+        member.await_ready();
+        dkv.request(member, "put held yes");
+    }
     thread::sleep(HOLD);
     for member in members {
         let refusal = dkv.run(&format!("lease grant 60 --endpoints {}", member.address));
@@ -48,6 +51,7 @@ fn assert_held(dkv: &Dkv, members: &[Member]) {
 
 fn wait_for_raise(members: &[Member]) {
     eventually("the level rises", || members.iter().all(|member| level(member) == 4));
+    members.iter().for_each(Member::await_ready);
 }
 
 /// Kills the first member, and starts it again as the last.
@@ -60,9 +64,9 @@ fn restart_first(dkv: &Dkv, members: &mut Vec<Member>, name: &str, flags: &str) 
 fn assert_history_begins_after(dkv: &Dkv, member: &Member, revision: u64, key: &str) {
     let read = |revision: u64| format!("get {key} --rev {revision}");
     let watch = |revision: u64| format!("watch {key} --rev {revision} --endpoints {}", member.address);
-    let before = dkv.retry(member, &format!("get {key}"));
-    dkv.retry(member, &format!("put {key} raised"));
-    assert_eq!(dkv.retry(member, &read(revision)), before);
+    let before = dkv.request(member, &format!("get {key}"));
+    dkv.request(member, &format!("put {key} raised"));
+    assert_eq!(dkv.request(member, &read(revision)), before);
     let events = Guard::spawn_until(&mut dkv.command(&watch(revision + 1)), "raised");
     assert!(events.is_some(), "the first revision after the raise has its event");
     // The watch comes second, so that it cannot wait forever if the history is there.
@@ -129,7 +133,8 @@ fn a_rolling_restart_under_load_raises_the_level_with_the_last_member() {
                     Err(TryRecvError::Empty) => thread::sleep(Duration::from_millis(10)),
                     Err(TryRecvError::Disconnected) => break,
                 }
-                if dkv.run(&format!("put {key} value --endpoints {current}")).status.success() {
+                let put = run(&mut dkv.command(&format!("put {key} value --endpoints {current}")));
+                if Fault::Restart.tolerate(put).is_ok() {
                     acknowledged.push(key);
                 }
             }
@@ -146,11 +151,11 @@ fn a_rolling_restart_under_load_raises_the_level_with_the_last_member() {
     });
     assert!(!acknowledged.is_empty());
     for member in &members {
-        let stored = String::from_utf8(dkv.retry(member, "get load/ --prefix")).expect("the keys are text");
+        let stored = dkv.request(member, "get load/ --prefix");
         let lost: Vec<_> =
             acknowledged.iter().filter(|key| stored.lines().all(|line| line != *key)).collect();
         assert!(lost.is_empty(), "{lost:?}");
-        dkv.retry(member, "lease grant 60");
+        dkv.request(member, "lease grant 60");
     }
 }
 
@@ -162,7 +167,7 @@ fn a_stopped_member_holds_the_level() {
     let mut members = Vec::from(["a", "b"].map(|name| dkv.serve(name, &format!("{cluster} {HELD}"), &[])));
     // It has advertised level 2, but it could be rolled back while it is down.
     let c = dkv.serve("c", &cluster, &[]);
-    dkv.retry(&c, "put key value");
+    dkv.request(&c, "put key value");
     thread::sleep(HOLD);
     drop(c);
     ["a", "b"].into_iter().for_each(|name| restart_first(&dkv, &mut members, name, &cluster));
@@ -179,12 +184,13 @@ fn a_learner_holds_the_level() {
     let alone = initial_cluster(&ports[..1]);
     let joining = initial_cluster(&ports) + " --initial-cluster-state existing";
     let mut members = vec![dkv.serve("a", &format!("{alone} {HELD}"), &[])];
-    dkv.retry(&members[0], &format!("member add b 127.0.0.1:{} --learner", ports[1].1));
+    dkv.request(&members[0], &format!("member add b 127.0.0.1:{} --learner", ports[1].1));
     members.push(dkv.serve("b", &format!("{joining} {HELD}"), &[]));
     restart_first(&dkv, &mut members, "a", &alone);
     // The learner has reached the restarted leader.
-    let revision = &parse(&dkv.retry(&members[1], "put key value --json"))["revision"];
-    dkv.retry(&members[0], &format!("get key --at-least {revision}"));
+    members[1].await_ready();
+    let revision = &parse(&dkv.request(&members[1], "put key value --json"))["revision"];
+    dkv.request(&members[0], &format!("get key --at-least {revision}"));
     assert_held(&dkv, &members[1..]);
     restart_first(&dkv, &mut members, "b", &joining);
     wait_for_raise(&members);
@@ -205,13 +211,13 @@ fn formats_change_and_history_begins_at_the_raise() {
         for _ in 0..3 {
             let before = latest();
             eventually("a snapshot is taken", || {
-                dkv.retry(&member, "put key old");
+                dkv.request(&member, "put key old");
                 // A snapshot waits until the log is as large as the previous one. This grows only the log.
-                dkv.retry(&member, &format!("del {}", "x".repeat(4000)));
+                dkv.request(&member, &format!("del {}", "x".repeat(4000)));
                 (latest() > before).then_some(())
             });
         }
-        let revision = parse(&dkv.retry(&member, "get key --json"))["revision"].as_u64();
+        let revision = parse(&dkv.request(&member, "get key --json"))["revision"].as_u64();
         drop(member);
         (formats(&dkv, "a"), revision.expect("a revision is a number"))
     };
@@ -235,7 +241,7 @@ fn formats_change_and_history_begins_at_the_raise() {
 
     // The flag does not lower a level that the cluster has reached.
     let again = dkv.serve("a", &format!("{flags} {HELD}"), &[]);
-    dkv.retry(&again, "lease grant 60");
+    dkv.request(&again, "lease grant 60");
 }
 
 #[test]
@@ -250,11 +256,12 @@ fn one_member_holds_all_groups_at_level_2() {
         let file = fs::read(dkv.path(directory).join("member")).expect("the member file exists");
         file.windows(8).any(|magic| magic == b"DKVMEMB4" || magic == b"DKVMEMB5")
     };
-    dkv.retry(&members[1], "shard move --slots 0 --to 2");
+    eventually("level 2", || members.iter().all(|member| level(member) == 2));
+    dkv.request(&members[1], "shard move --slots 0 --to 2");
     assert!(level(&members[1]) == 2 && !["b", "b/groups/1", "b/groups/2"].into_iter().any(is_raised));
     restart_first(&dkv, &mut members, "a", &cluster);
     wait_for_raise(&members);
-    dkv.retry(&members[0], "shard move --slots 1 --to 2");
+    dkv.request(&members[0], "shard move --slots 1 --to 2");
     eventually("the source follows", || ["b", "b/groups/1"].into_iter().all(is_raised));
 }
 

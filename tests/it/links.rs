@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 
 use crate::kit::browser::Browser;
 use crate::kit::connection::Connection;
-use crate::kit::{Member, Scratch, TIMEOUT, dkv_line, eventually, free_port, succeed};
+use crate::kit::{Member, Scratch, TIMEOUT, await_cluster, dkv_line, eventually, free_port, succeed};
 
 /// Repeats `look` until its result is good, and returns that result.
 #[track_caller]
@@ -35,22 +35,28 @@ fn start(scratch: &Scratch, name: &str, flags: &str) -> Member {
 }
 
 /// A cluster of one member. All of them have the same Raft cluster id.
-fn alone(scratch: &Scratch, name: &str, flags: &str) -> Member {
+fn start_alone(scratch: &Scratch, name: &str, flags: &str) -> Member {
     start(scratch, name, &format!("--initial-cluster default=127.0.0.1:{} {flags}", free_port()))
 }
 
-/// Repeats a command until it succeeds.
-#[track_caller]
-fn run(member: &Member, line: &str) -> String {
-    wait(|| member.run(&words(line)), |(is_done, _)| *is_done).1
+/// Like [`start_alone`], and waits until the member is ready.
+fn alone(scratch: &Scratch, name: &str, flags: &str) -> Member {
+    start_alone(scratch, name, flags).ready()
 }
 
-/// Expects a refusal. A member that is not ready may give another error first.
+/// All that a command prints. It must succeed.
+#[track_caller]
+fn run(member: &Member, line: &str) -> String {
+    let (is_done, output) = member.run(&words(line));
+    assert!(is_done, "{line}: {output}");
+    output
+}
+
+/// Expects a refusal.
 #[track_caller]
 fn refuses(member: &Member, line: &str, message: &str) {
-    let (is_done, output) =
-        wait(|| member.run(&words(line)), |(is_done, output)| *is_done || output.contains(message));
-    assert!(!is_done, "{line}: {output}");
+    let (is_done, output) = member.run(&words(line));
+    assert!(!is_done && output.contains(message), "{line}: {output}");
 }
 
 #[track_caller]
@@ -188,6 +194,7 @@ fn links_outlast_the_leader_of_a_cluster_over_two_regions() {
     let mut eu = Vec::from([("a", "west"), ("b", "west"), ("c", "east")].map(|(name, region)| {
         start(&scratch, name, &format!("--name {name} --region {region} --initial-cluster {cluster}"))
     }));
+    await_cluster(&eu);
     let us = alone(&scratch, "us", "");
     link(&eu[0], "us", &us.address);
     // The other cluster pulls from the first URL, so both directions fail with the leader.
@@ -203,6 +210,7 @@ fn links_outlast_the_leader_of_a_cluster_over_two_regions() {
     assert!(!report.contains("region east"), "{report}");
 
     drop(eu.remove(0));
+    await_cluster(&eu);
     run(&us, "put g/c 3");
     run(&eu[0], "del g/b");
     assert_eq!(converge(&eu[1], &us), "g/a 1 g/c 3");
@@ -231,7 +239,7 @@ fn a_restored_cluster_is_linked_again_and_revives_no_key() {
     let output =
         succeed(dkv_line(&format!("snapshot restore {backup} {flags} --data-dir")).arg(scratch.join("new")));
     assert!(output.contains("was dropped. Create it again with `dkv geo link`"), "{output}");
-    let us = start(&scratch, "new", &flags);
+    let us = start(&scratch, "new", &flags).ready();
     awaits(&us, "geo status", "no links");
     run(&us, "put g/new 2");
     link(&eu, "us", &us.address);
@@ -253,7 +261,12 @@ fn a_link_uses_tls_and_checks_both_certificates() {
         trusting(&own)
     );
     let client = format!("--cacert {own}/ca.crt --cert {own}/client.crt --key {own}/client.key");
-    let [eu, us] = ["eu", "us"].map(|name| alone(&scratch, name, &flags));
+    let [eu, us] = ["eu", "us"].map(|name| start_alone(&scratch, name, &flags));
+    for member in [&eu, &us] {
+        eventually("the feature level of links", || {
+            member.try_request(&words(&format!("lease list {client}")))
+        });
+    }
     for (member, other) in [(&eu, &us), (&us, &eu)] {
         assert!(!link(member, "other", &format!("{} {client}", other.address)).contains("TLS"));
     }

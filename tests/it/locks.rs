@@ -18,14 +18,14 @@ use tonic::{Code, Status};
 use crate::kit::connection::{Call, Connection, WATCHERS};
 use crate::kit::grpc::assert_refused;
 use crate::kit::programs::{has, program};
-use crate::kit::{Cluster, Member, TIMEOUT, single_member};
+use crate::kit::{Cluster, Member, TIMEOUT, await_cluster, single_member};
 
 const LOCK: &str = "/v3lockpb.Lock/Lock";
 
 /// Connects, and grants the leases with these ids.
 async fn connect(member: &Member, leases: &[i64]) -> Connection {
+    await_cluster([member]);
     let connection = Connection::to(member).await;
-    connection.put("ready", "").await;
     for &id in leases {
         let grant = LeaseGrantRequest { id, ttl: 600 };
         connection.call::<()>("/etcdserverpb.Lease/LeaseGrant", grant).await.expect("the id is free");
@@ -138,7 +138,7 @@ async fn a_stopping_member_ends_its_waiters_and_gives_up_their_keys() {
     let stop = spawn_blocking(|| a.stop());
     assert_refused(waiter.reply().await, Code::Unavailable, "etcdserver: server stopped");
     stop.await.expect("the member exits with success");
-    staying.put("ready", "").await;
+    b.await_ready();
     assert_eq!(candidates(&staying).await, ["name/2"]);
 }
 

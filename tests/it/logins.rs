@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 use crate::kit::programs::has;
-use crate::kit::{DKV, Process, Scratch, cluster_ports, eventually, free_address, isolated, run};
+use crate::kit::{DKV, Process, Scratch, cluster_ports, eventually, free_address, isolated, run, succeed};
 
 /// The password of all users. No output may contain it.
 const PASSWORD: &str = "hunter:2";
@@ -29,6 +29,14 @@ impl Shell {
         dkv
     }
 
+    /// Runs a command that must succeed.
+    #[track_caller]
+    fn succeeds(&self, line: &str) {
+        let text = succeed(&mut self.dkv(line));
+        assert!(!text.contains(PASSWORD), "{text}");
+    }
+
+    /// Waits until a command that only reads prints this text.
     #[track_caller]
     fn shows(&self, line: &str, expected: &str) {
         eventually(line, || {
@@ -71,9 +79,17 @@ impl Shell {
             .expect("the directory is writable");
     }
 
+    /// Waits until a cluster without authentication has a leader, and the feature level of users.
+    fn await_ready(&self, at: &str) {
+        for line in ["get ready", "user list"] {
+            self.shows(&format!("{line} --endpoints {at}"), "");
+        }
+    }
+
     /// Adds `root`, and `app` with the prefix `/app/`.
     fn enable(&self, at: &str) {
-        self.shows(&format!("put ready yes --endpoints {at}"), "");
+        self.await_ready(at);
+        self.succeeds(&format!("put ready yes --endpoints {at}"));
         for line in [
             &format!("user add root:{PASSWORD}"),
             &format!("user add app:{PASSWORD}"),
@@ -88,7 +104,7 @@ impl Shell {
 
     fn etcdctl(&self, at: &str, line: &str) {
         let line = format!("--dial-timeout=60s --command-timeout=60s --endpoints {at} {line}");
-        eventually(&line, || run(isolated("etcdctl", self.scratch.path()).args(line.split(' '))));
+        succeed(isolated("etcdctl", self.scratch.path()).args(line.split(' ')));
     }
 }
 
@@ -104,8 +120,9 @@ fn commands_log_in_and_renew_their_tokens() {
     let Some(shell) = Shell::new("commands") else { return };
     let (server, at) = shell.serve("one", "--auth-token-ttl 2 --log-level debug");
     let [app, root] = ["app", "root"].map(|user| format!("--endpoints {at} --user {user}"));
+    shell.await_ready(&at);
     // A user does no harm while authentication is off.
-    shell.shows(&format!("put /app/a first {app}"), "");
+    shell.succeeds(&format!("put /app/a first {app}"));
     shell.enable(&at);
     shell.fails(&format!("get /app/a --endpoints {at}"), "authentication is on");
     shell.fails(&format!("get /app/a {app}:{PASSWORD}x"), "authentication failed");
@@ -125,14 +142,14 @@ fn commands_log_in_and_renew_their_tokens() {
     shell.shows(&format!("member list {app}"), "one");
     for line in ["snapshot save backup", "config set dead-after 1h", "geo status", "compact 1"] {
         shell.fails(&format!("{line} {app}"), "permission denied");
-        shell.shows(&format!("{line} {root}"), "");
+        shell.succeeds(&format!("{line} {root}"));
     }
     shell.fails(&format!("doctor {at}"), "a user with the role root");
     shell.shows(&format!("doctor {at} --user root"), "open peer port (warning)");
 
     // A token expires in the pause between two renewals.
     renewals.wait_for_lines(2);
-    shell.shows(&format!("put /app/a second {app}"), "");
+    shell.succeeds(&format!("put /app/a second {app}"));
     assert_eq!(watch.wait_for_lines(6)[5], "second");
     stop(server);
 }
@@ -174,7 +191,7 @@ fn a_sharded_cluster_restarts_and_serves_its_users() {
     let mut watch = Process::start("watch", &mut shell.dkv(&format!("watch /app/ --prefix {app}")));
     eventually("an event", || {
         watch.assert_running();
-        run(&mut shell.dkv(&format!("put /app/a value {app}")))?;
+        shell.succeeds(&format!("put /app/a value {app}"));
         watch.lines().contains(&"value".to_owned()).then_some(()).ok_or_else(|| watch.errors())
     });
     stop(up);
@@ -194,13 +211,13 @@ fn links_log_in_to_the_other_cluster() {
     shell.write_link_user(&format!("{PASSWORD}x"));
     shell.fails(&link("us", &eu[0], &us), "--geo-user-file");
     shell.write_link_user(PASSWORD);
-    shell.shows(&link("us", &eu[0], &us), "");
-    shell.shows(&link("eu", &us, &eu[0]), "");
+    shell.succeeds(&link("us", &eu[0], &us));
+    shell.succeeds(&link("eu", &us, &eu[0]));
     // The second round outlasts a token.
     for pause in [0, 3] {
         sleep(Duration::from_secs(pause));
         for (here, there) in [(&eu[1], &us), (&us, &eu[2])] {
-            shell.shows(&format!("put /app/{here} round-{pause} --user app --endpoints {here}"), "");
+            shell.succeeds(&format!("put /app/{here} round-{pause} --user app --endpoints {here}"));
             shell
                 .shows(&format!("get /app/{here} --user app --endpoints {there}"), &format!("round-{pause}"));
         }
@@ -222,7 +239,7 @@ fn regions_are_linked_again_after_a_restart() {
     members.iter().for_each(|member| shell.enable(member));
     stop(up);
     let (up, members) = shell.up(&format!("{flags} --user root"));
-    shell.shows(&format!("put /global/a value --user root --endpoints {}", members[0]), "");
+    shell.succeeds(&format!("put /global/a value --user root --endpoints {}", members[0]));
     shell.shows(&format!("get /global/a --user root --endpoints {}", members[1]), "value");
     stop(up);
 }
@@ -246,7 +263,7 @@ fn the_first_login_needs_no_quorum() {
 #[ignore = "slow"]
 fn a_certificate_names_the_user_of_a_client_and_of_a_link() {
     let Some(shell) = Shell::new("certificates") else { return };
-    shell.shows("cert member=127.0.0.1 --directory certs", "");
+    shell.succeeds("cert member=127.0.0.1 --directory certs");
     let flags = "--cert-file certs/member.crt --key-file certs/member.key --trusted-ca-file certs/ca.crt --client-cert-auth \
                  --geo-trusted-ca-file certs/ca.crt --geo-cert-file certs/client.crt --geo-key-file certs/client.key";
     let [(_eu, eu), (_us, us)] = ["eu", "us"].map(|name| shell.serve(name, flags));
@@ -258,17 +275,17 @@ fn a_certificate_names_the_user_of_a_client_and_of_a_link() {
     shell.fails(&put, "permission denied");
     as_root("user add client --no-password");
     as_root("user grant-role client app");
-    shell.shows(&put, "");
+    shell.succeeds(&put);
     shell.fails(&format!("get ready --endpoints {at_eu}"), "permission denied");
     // A token takes precedence.
     shell.shows(&format!("get ready --user root --endpoints {at_eu}"), "yes");
 
-    shell.shows(&format!("lease list --endpoints {at_us}"), "");
+    shell.await_ready(&at_us);
     let link = format!("geo link eu {eu} --prefix /app/ --endpoints {at_us}");
     shell.fails(&link, "a link needs a user with the role root");
     as_root("user grant-role client root");
-    shell.shows(&link, "");
-    shell.shows(&format!("geo link us {us} --prefix /app/ --endpoints {at_eu}"), "");
+    shell.succeeds(&link);
+    shell.succeeds(&format!("geo link us {us} --prefix /app/ --endpoints {at_eu}"));
     shell.shows(&format!("get /app/a --endpoints {at_us}"), "value");
     as_root("user revoke-role client root");
     shell.shows(&format!("geo status --endpoints {at_us}"), "permission denied");
@@ -277,8 +294,8 @@ fn a_certificate_names_the_user_of_a_client_and_of_a_link() {
 #[test]
 fn a_certificate_replaces_the_password_only_with_client_cert_auth() {
     let Some(shell) = Shell::new("user-certificates") else { return };
-    shell.shows("cert member=127.0.0.1 --directory certs", "");
-    shell.shows("cert user:root --directory certs", "certs/root.crt");
+    shell.succeeds("cert member=127.0.0.1 --directory certs");
+    assert!(succeed(&mut shell.dkv("cert user:root --directory certs")).contains("certs/root.crt"));
     let flags = "--cert-file certs/member.crt --key-file certs/member.key --trusted-ca-file certs/ca.crt";
     let [(_on, on), (_off, off)] = ["true", "false"].map(|value| {
         let (member, address) = shell.serve(value, &format!("{flags} --client-cert-auth={value}"));

@@ -58,6 +58,7 @@ mod regressions;
 mod release;
 mod repair_commands;
 mod replica;
+mod retries;
 mod scenarios;
 mod server;
 mod shard_changes;

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::{env, fs};
 
 use crate::kit::documents::{assert_generated, read};
-use crate::kit::{Member, Scratch, eventually};
+use crate::kit::{Member, Scratch};
 
 /// The text of a page between a `##` heading and the next one.
 fn section(page: &str, heading: &str) -> String {
@@ -52,7 +52,7 @@ fn assert_same_names<'a>(
 fn metrics(name: &str, flags: &[&str]) -> BTreeMap<String, (String, String)> {
     let scratch = Scratch::new(name);
     let member = Member::alone(&scratch.join("member"), flags);
-    eventually("a write", || member.succeeds(&["put", "key", "value"]));
+    member.put("key", "value");
     let body = member.get("/metrics").text();
     let lines = |prefix| body.lines().filter_map(move |line| line.strip_prefix(prefix)?.split_once(' '));
     let both = lines("# TYPE ").zip(lines("# HELP "));

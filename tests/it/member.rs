@@ -15,8 +15,8 @@ use dkv::node::membership::admission::saved_positions;
 use dkv::raft::NodeId;
 
 use crate::kit::{
-    Cluster, LONG_ELECTION, Member, Scratch, SmallDisk, TIMEOUT, copy_files, dkv, free_address, free_port,
-    succeed,
+    Cluster, Fault, LONG_ELECTION, Member, Scratch, SmallDisk, TIMEOUT, await_cluster, copy_files, despite,
+    dkv, free_address, free_port, move_leader, run, succeed,
 };
 
 /// A member that restarts with less than it has acknowledged is refused, and exits. The others keep serving.
@@ -38,20 +38,21 @@ fn a_member_that_lost_its_directory_is_noticed_and_refused() {
     };
     let mut a = start_member("a");
     let _b = start_member("b");
-    // The stopped member may have been the leader. Until the next election ends, a put may fail.
-    let put = |value: &str| assert!((0..500).any(|_| a.succeeds(&["put", "key", value])), "{value}");
-    let await_value = |member: &Member, value| {
-        let expected = (true, format!("key\n{value}\n"));
-        assert!((0..500).any(|_| member.run(&["get", "key"]) == expected), "{value}");
+    // The stopped member may have been the leader.
+    let put = |value: &str| {
+        a.await_ready();
+        a.put("key", value);
     };
+    let assert_value =
+        |member: &Member, value| assert_eq!(member.request(&["get", "key"]), format!("key\n{value}\n"));
     let c = start_member("c");
     put("1");
-    await_value(&c, "1");
+    assert_value(&c, "1");
     drop(c);
     copy_files(&path("c"), &path("copy"));
     let c = start_member("c");
     put("2");
-    await_value(&c, "2");
+    assert_value(&c, "2");
     drop(c);
 
     fs::rename(path("c"), path("kept")).expect("the directory exists");
@@ -71,7 +72,7 @@ fn a_member_that_lost_its_directory_is_noticed_and_refused() {
 
     fs::remove_dir_all(path("c")).expect("the directory exists");
     fs::rename(path("kept"), path("c")).expect("the directory exists");
-    await_value(&start_member("c"), "4");
+    assert_value(&start_member("c"), "4");
     a.await_log("member 3 may not take part: its data directory is new or belongs to another member");
 }
 
@@ -84,15 +85,14 @@ fn assert_hot_copy_is_refused(name: &str, leader: &str) {
     let [.., copied] = &members;
     let put = |value: &str| copied.put("key", value);
     put("1");
-    copied.retry(&["move-leader", leader]);
+    move_leader(leader, &members.each_ref().map(Member::port));
     let older = cluster.dkv.path("older");
     // Pausing the member gives a copy of all files at one instant, like a disk snapshot.
     copied.signal("-STOP");
     copy_files(&cluster.directory(2), &older);
     copied.signal("-CONT");
-    put("2");
-    let expected = (true, "key\n2\n".to_owned());
-    assert!((0..50).any(|_| copied.run(&["get", "key", "--serializable"]) == expected));
+    despite(Fault::Pause, || copied.try_request(&["put", "key", "2"]));
+    assert_eq!(copied.request(&["get", "key", "--serializable"]), "key\n2\n");
     // The member has the second put on disk. A peer that receives this put from it learns that log position first.
     put("3");
     let report: serde_json::Value =
@@ -136,7 +136,8 @@ fn a_copy_that_is_refused_late_is_refused_again() {
     start_member(2).stop();
     copy_files(&cluster.directory(2), &older);
     let again = start_member(2);
-    assert!((0..50).any(|_| again.succeeds(&["put", "key", "value"])), "the peers have admitted the member");
+    // The put shows that the peers have admitted the member.
+    again.put("key", "value");
     again.stop();
     fs::remove_dir_all(cluster.directory(2)).expect("the directory exists");
     fs::rename(older, cluster.directory(2)).expect("the directory exists");
@@ -160,14 +161,11 @@ fn a_member_that_stands_still_is_passed_over() {
     running.put("key", "before");
     paused.signal("-STOP");
     let both = format!("{},{}", paused.address, running.address);
-    let succeeds = |arguments: &[&str]| {
-        let output = dkv(arguments).args(["--endpoints", &both]).output();
-        output.expect("the program exists").status.success()
-    };
-    assert!((0..50).any(|_| succeeds(&["put", "key", "after"])));
+    let request = |arguments: &[&str]| run(dkv(arguments).args(["--endpoints", &both]));
+    despite(Fault::Pause, || request(&["put", "key", "after"]));
     assert_eq!(running.run(&["get", "key"]), (true, "key\nafter\n".to_owned()));
     let backup = cluster.dkv.path("backup");
-    assert!(succeeds(&["snapshot", "save", backup.to_str().expect("the path is UTF-8")]));
+    request(&["snapshot", "save", backup.to_str().expect("the path is UTF-8")]).expect("the backup is saved");
     assert_eq!(
         fs::metadata(&backup).expect("the backup exists").permissions().mode() & 0o777,
         0o600,
@@ -187,7 +185,8 @@ fn a_leader_that_is_told_to_stop_hands_over_first() {
             .unwrap_or_else(|output| panic!("{output}"))
     };
     let [a, b, c] = [0, 1, 2].map(start);
-    b.retry(&["move-leader", "a"]);
+    await_cluster([&a, &b, &c]);
+    move_leader("a", &[a.port(), b.port(), c.port()]);
     a.stop();
     let leads = |id: u32| {
         let output = [&b, &c].map(|member| member.prints(&["status", "--json"]));
@@ -269,7 +268,7 @@ fn a_member_that_starts_alone_shows_what_it_showed_before() {
     };
     let a = start("a");
     let b = start("b");
-    assert!((0..5).any(|_| b.succeeds(&["put", "key", "value"])));
+    b.put("key", "value");
     assert_eq!(a.run(&["get", "key"]), (true, "key\nvalue\n".to_owned()), "the member has applied the put");
     // Both are killed.
     drop((a, b));
@@ -302,7 +301,7 @@ fn nobody_founds_a_cluster_where_another_one_is() {
     assert!(status.code() == Some(1) && output.contains("cannot bootstrap a cluster"), "{output}");
     // The directory of the refused start does not prevent a correct one.
     let _b = start("b", "one", &[]).unwrap_or_else(|(_, output)| panic!("{output}"));
-    assert!((0..5).any(|_| a.succeeds(&["put", "key", "value"])));
+    a.put("key", "value");
 }
 
 /// Both members have the same cluster flags, but their stores would differ forever.
@@ -335,7 +334,7 @@ fn members_that_begin_with_a_backup_and_with_nothing_do_not_mix() {
     succeed(&mut restore);
     let b = Member::try_start(&scratch.join("b"), free_port(), &flags("b"));
     let b = b.unwrap_or_else(|(_, output)| panic!("{output}"));
-    assert!((0..5).any(|_| b.run(&["get", "key"]) == (true, "key\nvalue\n".to_owned())));
+    assert_eq!(b.request(&["get", "key"]), "key\nvalue\n");
 
     // The client skips an endpoint that accepts requests and never responds.
     let silent = TcpListener::bind("127.0.0.1:0").expect("a port is free");
@@ -355,7 +354,7 @@ fn a_directory_says_who_its_member_is() {
     assert!(start(&[]).succeeds(&["put", "key", "value"]));
     for arguments in [&["--initial-cluster-token", "other"][..], &["--initial-cluster-state", "existing"]] {
         let member = start(arguments);
-        assert!((0..5).any(|_| member.run(&["get", "key"]) == (true, "key\nvalue\n".to_owned())));
+        assert_eq!(member.request(&["get", "key"]), "key\nvalue\n");
     }
     // Without `--initial-cluster`, a member bootstraps a cluster of one, and keeps that cluster at a restart.
     for token in ["first", "other"] {

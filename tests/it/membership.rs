@@ -14,7 +14,10 @@ use tonic::transport::Endpoint;
 
 use crate::kit::grpc::call_kv;
 use crate::kit::programs::{has, program};
-use crate::kit::{Member, Scratch, dkv, eventually, free_address, free_port, succeed, wait_while};
+use crate::kit::{
+    Fault, Member, Scratch, await_cluster, despite, dkv, eventually, free_address, free_port, printed,
+    succeed, wait_while,
+};
 
 const WRITERS: usize = 8;
 
@@ -48,6 +51,7 @@ impl Cluster {
             cluster.lines.insert(name.to_owned(), (line, clients));
             cluster.run(name);
         }
+        await_cluster(cluster.running.values());
         cluster
     }
 
@@ -228,7 +232,7 @@ fn all_members_are_replaced_one_by_one_under_load() {
     for name in &names {
         cluster.run(name);
     }
-    wait_while(|| !cluster.running["d"].succeeds(&["get", "0"]));
+    await_cluster(cluster.running.values());
     for member in cluster.running.values() {
         let of_writer = |writer: usize| {
             let (is_answered, found) = member.run(&["get", &format!("{writer}-"), "--prefix"]);
@@ -251,6 +255,7 @@ fn a_member_whose_directory_is_lost_is_replaced() {
     let directory = cluster.scratch.join("c.dkv");
     let kept = cluster.scratch.join("kept");
     std::fs::rename(&directory, &kept).expect("the directory exists");
+    await_cluster(cluster.running.values());
     cluster.dkv(&["member", "remove", "c"]);
     cluster.join("c", &address);
     assert_eq!(cluster.names(), ["a", "b", "c"]);
@@ -331,7 +336,10 @@ fn etcdctl_changes_the_members() {
 
     let member = cluster.serve_with_variables(&added, clients);
     cluster.running.insert("d".to_owned(), member);
-    wait_while(|| !etcdctl(&cluster, &["member", "promote", "4"]).status.success());
+    despite(Fault::MembershipChange, || {
+        let output = etcdctl(&cluster, &["member", "promote", "4"]);
+        if output.status.success() { Ok(()) } else { Err(printed(&output)) }
+    });
     let moved = succeeds(&cluster, &["move-leader", "4"]);
     assert!(moved.starts_with("Leadership transferred from "), "{moved}");
     assert_eq!(cluster.dkv(&["member", "list"])["leader"], "4");
@@ -408,12 +416,13 @@ fn a_member_moves_to_another_address() {
     let address = free_address();
     let update = ["member", "update", "c", &address];
     // The stopped member may have been the leader.
-    wait_while(|| !cluster.running["a"].succeeds(&update));
+    cluster.running["a"].await_ready();
+    cluster.running["a"].request(&update);
     let (line, clients) = &cluster.lines["c"];
     let moved = (format!("{line} --listen-peer-urls {address}"), clients.clone());
     cluster.lines.insert("c".to_owned(), moved);
     cluster.run("c");
     // The put can succeed only after the leader has reached the new address.
-    wait_while(|| !cluster.running["c"].succeeds(&["put", "moved", "yes"]));
+    cluster.running["c"].put("moved", "yes");
     assert_eq!(cluster.list()[2]["peer_urls"][0], format!("http://{address}"));
 }

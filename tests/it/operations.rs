@@ -7,7 +7,9 @@ use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
 use crate::kit::programs::{has, program};
-use crate::kit::{Cluster, Member, Scratch, Up, dkv, eventually, free_port, http, parse, port_of, succeed};
+use crate::kit::{
+    Cluster, Member, Scratch, Up, dkv, eventually, free_port, http, move_leader, parse, port_of, succeed,
+};
 
 /// Asserts that a command fails, and that its standard error contains `reason`.
 fn assert_refused(command: &mut Command, reason: &str) {
@@ -267,11 +269,12 @@ fn metrics_count_what_happens() {
 #[test]
 fn the_log_names_every_leader_however_short_its_term() {
     let cluster = Cluster::start("short-terms", 3, "");
+    let ports = [0, 1, 2].map(|at| cluster.member(at).port());
     let mut terms = Vec::new();
     for _ in 0..5 {
-        cluster.text(0, "move-leader b");
+        move_leader("b", &ports);
         terms.push(cluster.metric(1, "dkv_raft_term"));
-        cluster.text(1, "move-leader a");
+        move_leader("a", &ports);
     }
     for term in terms {
         let line = format!("became leader in term {term}\n");

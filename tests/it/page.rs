@@ -11,7 +11,9 @@ use serde_json::{Value, json};
 
 use crate::kit::browser::Browser;
 use crate::kit::programs::{has, program};
-use crate::kit::{Dkv, Guard, LAST_BLOCKED_PORT, Up, eventually, free_port, http, initial_cluster};
+use crate::kit::{
+    Dkv, Guard, LAST_BLOCKED_PORT, Up, await_cluster, eventually, free_port, http, initial_cluster,
+};
 
 /// A JavaScript expression for the elements of all members.
 const MEMBERS: &str = "[...document.querySelectorAll('.member')]";
@@ -151,10 +153,10 @@ fn the_page_leads_with_the_name_the_members_and_the_first_expiry() {
     await_part(&browser, "verdict", "^Warning$");
 
     // The open page follows the changes of the members. A learner does not count towards the quorum.
-    dkv.retry(&member, &format!("member add b https://127.0.0.1:{} --learner", free_port()));
+    dkv.request(&member, &format!("member add b https://127.0.0.1:{} --learner", free_port()));
     await_part(&browser, "live", "1 of 2 live1 (dead|unreachable).*tolerates no failure");
     await_part(&browser, "verdict", "^Degraded$");
-    dkv.retry(&member, "member remove 2");
+    dkv.request(&member, "member remove 2");
     await_part(&browser, "live", "1 of 1 live");
 
     // A server that hangs does not close the stream.
@@ -198,14 +200,14 @@ fn the_page_shows_sizes_earlier_requests_and_alarms_beside_long_names() {
     let [a, b, c] = names.each_ref().map(|name| dkv.serve(name, &flags, &[]));
     let [name_a, name_b, name_c] = &names;
 
-    dkv.retry(&a, "lease grant 3600");
+    await_cluster([&a, &b, &c]);
+    dkv.request(&a, "lease grant 3600");
     let mut watch = http(a.port(), "POST /v3/watch", "", r#"{"create_request": {"key": "eA=="}}"#).lines();
     assert!(watch.next().is_some_and(|line| line.contains("created")));
-    let put = format!("put secret-key {} --endpoints {}", "v".repeat(70_000), a.address);
-    eventually("a put that the quota refuses", || {
-        String::from_utf8_lossy(&dkv.run(&put).stderr).contains("database space exceeded")
-    });
-    dkv.retry(&a, "get secret-key");
+    let put = format!("put secret-key {}", "v".repeat(70_000));
+    let refusal = eventually("a put that the quota refuses", || dkv.try_request(&a, &put).err());
+    assert!(refusal.contains("database space exceeded"), "{refusal}");
+    dkv.request(&a, "get secret-key");
     // The page opens only after the member has sampled the requests.
     let status = eventually("a sample of the requests", || {
         let status: String = a.get("/status").lines().collect();
@@ -281,7 +283,7 @@ fn a_sharded_member_shows_the_sum_of_its_replicas() {
         format!("{} --shards 2 --quota-backend-bytes 8388608", initial_cluster(&[("a", free_port())]));
     let member = dkv.serve("a", &flags, &[]);
     for key in 0..10 {
-        dkv.retry(&member, &format!("put key{key} value"));
+        dkv.request(&member, &format!("put key{key} value"));
     }
     browser.open(&format!("http://{}/", member.address));
     browser.await_true("document.querySelectorAll('#groups tbody tr').length === 2");

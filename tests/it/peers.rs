@@ -14,7 +14,9 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::kit::peers::{Peer, QUIC, seeds, spawn, spawn_old, three_ports, trio};
-use crate::kit::{Dkv, Guard, Member, TIMEOUT, eventually, free_port, initial_cluster, parse};
+use crate::kit::{
+    Dkv, Fault, Guard, Member, TIMEOUT, despite, eventually, free_port, initial_cluster, parse,
+};
 
 const OTHER_TOKEN: &str = "the cluster has another token";
 const ACCEPTED: u8 = 1;
@@ -312,9 +314,10 @@ fn assert_replica_is_rebuilt(dkv: &Dkv, [a, b, c]: [Peer; 3]) {
     drop(c);
     fs::remove_dir_all(dkv.path("c/groups/1")).expect("the directory is writable");
     let moved = free_port();
+    a.await_ready();
     a.ask(dkv, &format!("member update c 127.0.0.1:{moved}"));
     let missing = "waits for the replica on c";
-    eventually(missing, || a.ask(dkv, "shard list").contains(missing));
+    eventually(missing, || dkv.try_request(&a, "shard list").is_ok_and(|list| list.contains(missing)));
 
     let mut command = dkv.command(&format!("shard wait --endpoints {}", a.address));
     let mut waiting = Guard::spawn(command.stdout(Stdio::null()).stderr(Stdio::piped()));
@@ -324,10 +327,12 @@ fn assert_replica_is_rebuilt(dkv: &Dkv, [a, b, c]: [Peer; 3]) {
     let c = spawn(dkv, "c", moved, &format!("--name c {cluster} --shards 1"));
     // It gives up if the start takes long.
     if !waiting.wait().success() {
+        let rest = Vec::from_iter(progress.map_while(Result::ok)).join("\n");
+        assert!(rest.contains("not all replicas run"), "{rest}");
         a.ask(dkv, "shard wait");
     }
     drop(b);
-    c.ask(dkv, "put k w");
+    despite(Fault::Kill, || dkv.try_request(&c, "put k w"));
 }
 
 #[test]

@@ -33,7 +33,21 @@ impl Machines {
         )
     }
 
-    /// Repeats a script until it succeeds with output that contains this text.
+    /// Runs a script once. It must succeed with output that contains this text.
+    #[track_caller]
+    fn assert_output(&self, script: &str, expected: &str) {
+        let (succeeded, output) = self.operate(script);
+        assert!(succeeded && output.contains(expected), "{script}: {output}");
+    }
+
+    /// Waits until the cluster has a leader, and then puts the key.
+    #[track_caller]
+    fn put(&self, value: &str) {
+        self.await_output("dkv get key", "");
+        self.assert_output(&format!("dkv put key {value}"), "OK");
+    }
+
+    /// Repeats a script that only reads, until it succeeds with output that contains this text.
     fn await_output(&self, script: &str, expected: &str) {
         eventually(&format!("{expected:?} from {script}"), || {
             let (succeeded, output) = self.operate(script);
@@ -76,11 +90,11 @@ fn a_cluster_is_deployed_and_a_lost_member_is_replaced() {
     let machines = Machines::configure("recipes-replace", "disk");
     let [_a, _b, c] = [0, 1, 2].map(|machine| machines.start(machine));
     machines.await_output(&recipe("doctor"), "\nNo action is needed.\n");
-    machines.await_output("dkv put key before", "OK");
+    machines.put("before");
     drop(c);
     fs::remove_dir_all(machines.data(2)).expect("the member has a data directory");
     // This write waits for a new leader, if the lost member was the leader.
-    machines.await_output("dkv put key after", "OK");
+    machines.put("after");
 
     let _c = machines.replace(2);
     machines.await_voters(3);
@@ -99,11 +113,11 @@ fn a_cluster_is_deployed_and_a_lost_member_is_replaced() {
 fn a_cluster_is_backed_up_restored_and_recovered_from_one_member() {
     let machines = Machines::configure("recipes-restore", "memory");
     let members = [0, 1, 2].map(|machine| machines.start(machine));
-    machines.await_output("dkv put key saved", "OK");
+    machines.put("saved");
     // The member that is backed up may apply the write later than the leader.
     machines.await_output("dkv get key --serializable", "saved");
-    machines.await_output(&recipe("backup"), "monday.backup is valid");
-    machines.await_output("dkv put key lost", "OK");
+    machines.assert_output(&recipe("backup"), "monday.backup is valid");
+    machines.put("lost");
     drop(members);
 
     let refused = machines.shell(&recipe("restore"), 0).output().expect("there is a shell");
@@ -115,7 +129,7 @@ fn a_cluster_is_backed_up_restored_and_recovered_from_one_member() {
     let [a, b, c] = [0, 1, 2].map(|machine| machines.start(machine));
     machines.await_output("dkv get key", "key\nsaved\n");
     machines.await_output(&recipe("doctor"), "\nNo action is needed.\n");
-    machines.await_output("dkv put key later", "OK");
+    machines.put("later");
     machines.await_output("dkv get key --endpoints 10.0.0.3:2379", "key\nlater\n");
 
     drop((b, c));
@@ -129,7 +143,7 @@ fn a_cluster_is_backed_up_restored_and_recovered_from_one_member() {
     succeed(machines.shell(&recipe("recover"), 2).stdin(File::open(answer).expect("the file exists")));
     let _c = machines.start(2);
     machines.await_output("dkv get key", "key\nlater\n");
-    machines.await_output("dkv put key alone", "OK");
+    machines.put("alone");
     // The old files are kept unchanged, except for the empty lock file.
     for entry in fs::read_dir(before).expect("the copy exists").flatten() {
         let kept = machines.data(2).join("before-recovery").join(entry.file_name());
@@ -150,8 +164,8 @@ fn a_cluster_is_backed_up_restored_and_recovered_from_one_member() {
 fn a_spare_joins_only_at_an_address_that_its_certificate_names() {
     let machines = Machines::configure("recipes-join", "memory");
     let _members = [0, 1, 2].map(|machine| machines.start(machine));
-    machines.await_output("dkv cert d=10.0.0.4", "");
-    machines.await_output("dkv put key value", "OK");
+    machines.assert_output("dkv cert d=10.0.0.4", "");
+    machines.put("value");
     let configure = recipe("configure");
     let lines = configure.lines().filter(|line| !line.starts_with("initial-cluster ="));
     succeed(&mut machines.shell(&Vec::from_iter(lines).join("\n"), 3));

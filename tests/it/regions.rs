@@ -4,7 +4,7 @@ use dkv::host::critical_regions;
 use serde_json::Value;
 
 use crate::kit::peers::{Peer, seeds, spawn};
-use crate::kit::{Dkv, eventually, free_port};
+use crate::kit::{Dkv, Fault, await_cluster, despite, eventually, free_port};
 
 /// Starts the member `name`. Its name begins with that of its region.
 fn start(dkv: &Dkv, name: &'static str, peer: u16, flags: &str) -> Peer {
@@ -17,6 +17,7 @@ fn cluster(dkv: &Dkv, names: &[&'static str], flags: &str) -> (Vec<Peer>, String
     let flags = format!("--bootstrap-expect {} {} {flags}", names.len(), seeds(&ports));
     let members: Vec<_> =
         names.iter().zip(ports).map(|(name, port)| start(dkv, name, port, &flags)).collect();
+    await_cluster(members.iter().map(|member| &**member));
     for member in &members {
         member.ask(dkv, "put key first");
     }
@@ -46,11 +47,14 @@ fn five_voters_in_three_regions_survive_the_loss_of_each_region_with_its_leader(
     let (mut members, flags) = cluster(&dkv, &["eu1", "eu2", "us1", "us2", "ap1"], "");
     members[0].ask(&dkv, "config set read-lease 400ms");
     for region in ["eu", "us", "ap"] {
-        members[0].ask(&dkv, &format!("config set leader-region {region}"));
+        // The leadership returns to the region that has restarted.
+        despite(Fault::Transfer, || {
+            dkv.try_request(&members[0], &format!("config set leader-region {region}"))
+        });
         await_leader_in(&members, region).ask(&dkv, "get key");
         let killed = members.extract_if(.., |member| member.name.starts_with(region));
         let lost: Vec<_> = killed.map(|member| (member.name, member.peer_port)).collect();
-        members[0].ask(&dkv, &format!("put key {region}"));
+        despite(Fault::Kill, || dkv.try_request(&members[0], &format!("put key {region}")));
         let check = |member: &Peer| assert_eq!(member.ask(&dkv, "get key"), format!("key\n{region}\n"));
         members.iter().for_each(check);
         members.extend(lost.into_iter().map(|(name, peer)| start(&dkv, name, peer, &flags)).inspect(check));
@@ -84,6 +88,7 @@ fn a_spare_of_the_same_region_replaces_a_dead_voter() {
         spare
     });
     members.pop();
+    members[0].await_ready();
     members[0].ask(&dkv, "config set dead-after 2s");
     members[0].ask(&dkv, "config set auto-replace on");
     members[0].await_members(&dkv, "spare alive, voter alive, voter alive, voter alive");

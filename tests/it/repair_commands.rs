@@ -32,9 +32,7 @@ fn problems(endpoint: &str) -> Value {
 }
 
 fn alone(scratch: &Scratch, arguments: &[&str]) -> Member {
-    let member = Member::alone(&scratch.join("member"), arguments);
-    await_value(&json!(true), || json!(member.succeeds(&["config", "get"])));
-    member
+    Member::alone(&scratch.join("member"), arguments)
 }
 
 #[test]
@@ -42,11 +40,8 @@ fn a_duration_that_overflows_is_refused() {
     let scratch = Scratch::new("settings-overflow");
     let member = alone(&scratch, &[]);
     for setting in ["dead-after", "read-lease"] {
-        let is_refused = || {
-            let (is_done, output) = member.run(&["config", "set", setting, "18446744073709551615s1000ms"]);
-            json!(!is_done && output.contains("invalid value"))
-        };
-        await_value(&json!(true), is_refused);
+        let (is_done, output) = member.run(&["config", "set", setting, "18446744073709551615s1000ms"]);
+        assert!(!is_done && output.contains("invalid value"), "{output}");
     }
     member.stop();
 }
@@ -63,7 +58,7 @@ fn settings_are_validated_and_stored() {
             config("get").1,
             "auto-replace   off\ndead-after     5m\nleader-region  none\nopen-join      off\nread-lease     off\n"
         );
-        await_value(&json!([true, "dead-after is now 1m 30s\n"]), || json!(config("set dead-after 90s")));
+        assert_eq!(config("set dead-after 90s"), (true, "dead-after is now 1m 30s\n".to_owned()));
         for (line, message) in [
             ("set dead-after 999ms", "expected a duration from 1s"),
             ("set dead-after 400d", "expected a duration from 1s"),

@@ -8,17 +8,20 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::{Value, json};
 
 use crate::kit::releases::items;
-use crate::kit::{Cluster, Dkv, Guard, Member, eventually, free_port, http, initial_cluster};
+use crate::kit::{
+    Cluster, Dkv, Fault, Guard, Member, await_cluster, despite, eventually, free_port, http, initial_cluster,
+    parse,
+};
 
 /// Of two groups, group 1 has the slot of the tag `a`, and group 2 that of `x`.
 const MOVE_A: &str = "shard move --slots 816 --to 2";
 
 fn text(dkv: &Dkv, member: &Member, line: &str) -> String {
-    String::from_utf8(dkv.retry(member, line)).expect("the output is text")
+    dkv.request(member, line)
 }
 
 fn await_line(dkv: &Dkv, member: &Member, wanted: &str) {
-    eventually(wanted, || text(dkv, member, "shard list").contains(wanted));
+    eventually(wanted, || dkv.try_request(member, "shard list").is_ok_and(|list| list.contains(wanted)));
 }
 
 fn error(dkv: &Dkv, member: &Member, line: &str) -> String {
@@ -27,10 +30,14 @@ fn error(dkv: &Dkv, member: &Member, line: &str) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
+/// The list of the groups, whose replicas may be changing.
+fn shard_list(dkv: &Dkv, member: &Member) -> Value {
+    parse(&despite(Fault::MembershipChange, || dkv.try_request(member, "shard list --json")))
+}
+
 /// The reports of all replicas that run.
 fn replicas(dkv: &Dkv, member: &Member) -> Vec<Value> {
-    let list: Value =
-        serde_json::from_slice(&dkv.retry(member, "shard list --json")).expect("the text is JSON");
+    let list = shard_list(dkv, member);
     let groups = list["groups"].as_array().into_iter().flatten();
     let all = groups.flat_map(|group| group["replicas"].as_array().expect("the value is a list"));
     all.filter(|replica| replica["state"].is_object()).cloned().collect()
@@ -39,8 +46,7 @@ fn replicas(dkv: &Dkv, member: &Member) -> Vec<Value> {
 fn voters_on(dkv: &Dkv, member: &Member, name: &str) -> usize {
     // A busy member may miss the time limit of one report.
     let own = eventually("the member's report", || {
-        let list: Value =
-            serde_json::from_slice(&dkv.retry(member, "shard list --json")).expect("the text is JSON");
+        let list = shard_list(dkv, member);
         let all = items(&list["groups"]).iter().flat_map(|group| items(&group["replicas"]));
         let own = Vec::from_iter(all.filter(|replica| replica["name"] == name).cloned());
         (own.is_empty() || own.iter().any(|replica| replica["state"].is_object())).then_some(own)
@@ -60,7 +66,7 @@ fn await_level_3(member: &Member) {
 /// Puts the given number of values of 100 KB under a tag.
 fn fill(dkv: &Dkv, member: &Member, tag: &str, count: usize) {
     (0..count).for_each(|number| {
-        drop(dkv.retry(member, &format!("put {{{tag}}}{number} {}", "v".repeat(100_000))))
+        drop(dkv.request(member, &format!("put {{{tag}}}{number} {}", "v".repeat(100_000))))
     });
 }
 
@@ -84,7 +90,7 @@ fn a_group_waits_for_its_late_founders() {
     });
     assert!(error(&dkv, &early[0], "member remove d").contains("has no quorum without member d"));
     let _late = ["d", "e"].map(|name| dkv.serve(name, &flags, &[]));
-    dkv.retry(&early[0], "put x 1");
+    dkv.request(&early[0], "put x 1");
 }
 
 #[test]
@@ -102,7 +108,7 @@ fn a_move_is_refused_cancelled_and_undone() {
     // The size of a group without a leader is unknown, so the move is accepted now.
     drop((d, e));
     await_line(&dkv, &a, "group 2 waits for a quorum");
-    dkv.retry(&a, &format!("{MOVE_A} --no-wait"));
+    dkv.request(&a, &format!("{MOVE_A} --no-wait"));
     await_line(&dkv, &a, "waiting for a leader in group 2");
     assert!(text(&dkv, &a, "shard cancel").starts_with("The change is cancelled"));
     await_line(&dkv, &a, "not completed: an operator cancelled it");
@@ -113,7 +119,7 @@ fn a_move_is_refused_cancelled_and_undone() {
         let flags = flags.replace("2000000", "1000000");
         let _back = ["d", "e"].map(|name| dkv.serve(name, &flags, &[]));
         assert!(moving.join().expect("the thread does not panic").contains("group 2 had no space"));
-        dkv.retry(&a, "put x 1");
+        despite(Fault::Restart, || dkv.try_request(&a, "put x 1"));
         eventually("six keys in each replica", || {
             replicas(&dkv, &a).iter().all(|it| it["state"]["keys"] == 6)
         });
@@ -127,18 +133,19 @@ fn one_of_three_members_is_replaced_at_its_address() {
     let peers = ["a", "b", "c"].map(|name| (name, free_port()));
     let serve = |name, flags: &str| dkv.serve(name, &format!("{} {flags}", initial_cluster(&peers)), &[]);
     let [a, b, mut c] = ["a", "b", "c"].map(|name| serve(name, "--shards 2"));
-    ["put a 1", "put x 1"].iter().for_each(|line| drop(dkv.retry(&a, line)));
+    ["put a 1", "put x 1"].iter().for_each(|line| drop(dkv.request(&a, line)));
     // The second time, the replicas of `c` are not initial members of their groups.
     for _ in 0..2 {
         drop(c);
         fs::remove_dir_all(dkv.path("c")).expect("the directory is writable");
-        dkv.retry(&a, "member remove c");
+        a.await_ready();
+        dkv.request(&a, "member remove c");
         await_line(&dkv, &a, "waits for another running voter");
-        dkv.retry(&a, &format!("member add c 127.0.0.1:{}", peers[2].1));
+        dkv.request(&a, &format!("member add c 127.0.0.1:{}", peers[2].1));
         await_line(&dkv, &a, "waits for the new member to start");
         // Both signals mean that the next member may go down.
         c = thread::scope(|scope| {
-            let waiting = scope.spawn(|| (dkv.retry(&b, "shard wait"), voters_on(&dkv, &b, "c")).1);
+            let waiting = scope.spawn(|| (dkv.request(&b, "shard wait"), voters_on(&dkv, &b, "c")).1);
             let c = serve("c", "--initial-cluster-state existing");
             await_ready(&c);
             assert_eq!(
@@ -149,6 +156,7 @@ fn one_of_three_members_is_replaced_at_its_address() {
         });
     }
     drop(a);
+    c.await_ready();
     assert_eq!(text(&dkv, &c, "get x") + &text(&dkv, &c, "get a"), "x\n1\na\n1\n");
 }
 
@@ -158,22 +166,22 @@ fn a_vacancy_waits_for_a_member_with_space() {
     let dkv = Dkv::new("shards-crowded");
     let peers = ["a", "b", "c", "d"].map(|name| (name, free_port()));
     let flags = format!("{} --quota-backend-bytes 1350000", initial_cluster(&peers));
-    let [a, _b, _c, d] =
-        ["a", "b", "c", "d"].map(|name| dkv.serve(name, &format!("{flags} --shards 4"), &[]));
-    await_level_3(&a);
+    let [a, b, c, d] = ["a", "b", "c", "d"].map(|name| dkv.serve(name, &format!("{flags} --shards 4"), &[]));
+    await_cluster([&a, &b, &c, &d]);
     // Each group gets 95% of a third of the quota. With a fourth replica, a member would refuse puts.
     for group in 1..=4 {
         let is_in_group =
             |key: &char| text(&dkv, &a, &format!("shard list {key}")).contains(&format!("group {group},"));
         let tag = ('a'..='z').find(is_in_group).expect("each group has a letter").to_string();
         fill(&dkv, &a, &tag, 4);
-        dkv.retry(&a, &format!("put {tag} {}", "v".repeat(25_000)));
+        dkv.request(&a, &format!("put {tag} {}", "v".repeat(25_000)));
     }
     drop(d);
     fs::remove_dir_all(dkv.path("d")).expect("the directory is writable");
-    dkv.retry(&a, "member remove d");
+    await_cluster([&a, &b, &c]);
+    dkv.request(&a, "member remove d");
     await_line(&dkv, &a, "waits for another running voter with space");
-    dkv.retry(&a, &format!("member add d 127.0.0.1:{}", peers[3].1));
+    dkv.request(&a, &format!("member add d 127.0.0.1:{}", peers[3].1));
     let _d = dkv.serve("d", &format!("{flags} --initial-cluster-state existing"), &[]);
     eventually("three voters on each member", || {
         peers.iter().all(|(name, _)| voters_on(&dkv, &a, name) == 3)
@@ -187,8 +195,9 @@ fn a_command_fails_if_its_move_of_a_replica_is_cancelled() {
     let flags = five_members("");
     let [a, _b, _c, d, e] = ["a", "b", "c", "d", "e"].map(|name| dkv.serve(name, &flags, &[]));
     await_level_3(&a);
-    ["put a 1", "put x 1"].iter().for_each(|line| drop(dkv.retry(&a, line)));
+    ["put a 1", "put x 1"].iter().for_each(|line| drop(dkv.request(&a, line)));
     drop(e);
+    a.await_ready();
     thread::scope(|scope| {
         let moving = scope.spawn(|| error(&dkv, &a, "shard move --group 1 --from b --to e"));
         await_line(&dkv, &a, "waiting for the replica on e to start");
@@ -198,7 +207,7 @@ fn a_command_fails_if_its_move_of_a_replica_is_cancelled() {
             .lines()
             .map_while(Result::ok);
         assert_eq!(lines.next().as_deref(), Some("b is giving up its replicas"));
-        dkv.retry(&a, "shard cancel");
+        dkv.request(&a, "shard cancel");
         assert!(
             moving
                 .join()
@@ -209,7 +218,7 @@ fn a_command_fails_if_its_move_of_a_replica_is_cancelled() {
     });
     drop(d);
     await_line(&dkv, &a, "group 2 waits for a quorum");
-    dkv.retry(&a, "shard move --group 2 --from d --to b --no-wait");
+    dkv.request(&a, "shard move --group 2 --from d --to b --no-wait");
     assert!(error(&dkv, &a, "shard cancel").contains("group 2 has no leader"));
 }
 
@@ -221,14 +230,14 @@ fn leaders_quota_and_cache_follow_the_replicas() {
     let dkv = &cluster.dkv;
     let member = cluster.member(0);
     await_level_3(member);
-    dkv.retry(member, "shard add");
+    dkv.request(member, "shard add");
     let has_a_third =
         |it: &&Value| it["state"]["quota_bytes"] == 20_000_000 && it["state"]["cache_bytes"] == 4_000_000;
     eventually("equal shares", || {
         (replicas(dkv, member).iter().filter(has_a_third).count() == 9).then_some(())
     });
     eventually("one leader on each member", || {
-        dkv.retry(member, "shard rebalance");
+        dkv.request(member, "shard rebalance");
         let leaders =
             Vec::from_iter(replicas(dkv, member).into_iter().filter(|it| it["state"]["is_leader"] == true));
         ["a", "b", "c"].iter().all(|name| leaders.iter().any(|it| it["name"] == *name))

@@ -5,7 +5,9 @@ use std::fs;
 
 use serde_json::{Value, json};
 
-use crate::kit::{Cluster, Dkv, Guard, Running, eventually, free_port, initial_cluster, parse};
+use crate::kit::{
+    Cluster, Dkv, Guard, Running, await_cluster, eventually, free_port, initial_cluster, parse,
+};
 
 const KEYS: usize = 12;
 
@@ -75,6 +77,7 @@ fn groups_are_changed_watched_and_diagnosed() {
     let restarted = cluster.serve(0);
     assert_eq!(waiting.line(), "All changes are complete.");
     drop(restarted);
+    cluster.member(1).await_ready();
     assert_eq!(column(&cluster.json(1, "shard list")["groups"], "/group"), json!([2, 3]));
     cluster.json(1, &put_all("three"));
     assert_eq!(groups_of_events(&watch, "three"), [2, 3]);
@@ -133,21 +136,22 @@ fn a_backup_is_restored_into_groups() {
 
     // Group 2 is on z, w and x. Its leader must not take x for missing, although x has never named itself.
     let [w, y, z] = ["w", "y", "z"].map(|name| dkv.serve(name, &flags, &[]));
-    dkv.retry(&w, "shard move --group 2 --from w --to y --no-wait");
+    dkv.request(&w, "shard move --group 2 --from w --to y --no-wait");
     eventually("the move of the replica", || {
-        let group = &parse(&dkv.retry(&y, "shard list --json"))["groups"][1];
+        let group = &parse(&dkv.try_request(&y, "shard list --json").ok()?)["groups"][1];
         (group["replicas"][1]["name"] == "y" && group["is_moving_replicas"] == false).then_some(())
     });
     let members = [w, dkv.serve("x", &flags, &[]), y, z];
+    await_cluster(&members);
     for member in &members {
-        assert_eq!(parse(&dkv.retry(member, "get k --prefix --json"))["kvs"], saved["kvs"]);
+        assert_eq!(parse(&dkv.request(member, "get k --prefix --json"))["kvs"], saved["kvs"]);
     }
-    let put = parse(&dkv.retry(&members[3], "put k1 three --json"));
+    let put = parse(&dkv.request(&members[3], "put k1 three --json"));
     assert!(put["revision"].as_u64() > saved["revision"].as_u64(), "{put}");
 
-    let moved = parse(&dkv.retry(&members[0], "shard rebalance --without w --json"));
+    let moved = parse(&dkv.request(&members[0], "shard rebalance --without w --json"));
     assert_eq!(moved["complete"], true);
-    let groups = parse(&dkv.retry(&members[0], "shard list --json"));
+    let groups = parse(&dkv.request(&members[0], "shard list --json"));
     for group in groups["groups"].as_array().expect("the value is a list") {
         let holders = column(&group["replicas"], "/name");
         assert_eq!(
@@ -155,7 +159,7 @@ fn a_backup_is_restored_into_groups() {
             ["x", "y", "z"].into()
         );
     }
-    assert_eq!(parse(&dkv.retry(&members[0], "get k0 --json"))["kvs"][0], saved["kvs"][0]);
+    assert_eq!(parse(&dkv.request(&members[0], "get k0 --json"))["kvs"][0], saved["kvs"][0]);
 }
 
 #[test]

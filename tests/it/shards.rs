@@ -12,7 +12,9 @@ use tonic::transport::Endpoint;
 
 use crate::kit::grpc::call_kv;
 use crate::kit::programs::{has, program};
-use crate::kit::{Cluster, Dkv, Guard, Member, eventually, free_port, initial_cluster};
+use crate::kit::{
+    Cluster, Dkv, Fault, Guard, Member, await_cluster, despite, eventually, free_port, initial_cluster,
+};
 
 fn etcdctl(member: &Member, line: &str) -> Command {
     let mut command = program("etcdctl");
@@ -104,7 +106,8 @@ fn write_pairs(endpoint: &str, stop: &AtomicBool, acknowledged: &AtomicU64) -> V
                 RequestOp { request: Some(Request::Put(put)) }
             };
             let txn = TxnRequest { success: vec![put("left"), put("right")], ..TxnRequest::default() };
-            if call_kv::<_, TxnResponse>(channel.clone(), "Txn", txn).await.is_ok() {
+            let outcome = call_kv::<_, TxnResponse>(channel.clone(), "Txn", txn).await;
+            if Fault::MembershipChange.tolerate(outcome).is_ok() {
                 written.push(number);
                 acknowledged.fetch_add(1, Ordering::Relaxed);
             }
@@ -136,8 +139,9 @@ fn a_cluster_grows_to_six_members_and_shrinks_again_under_load() {
     };
     let mut members = Vec::from_iter((0..3).map(|at| serve(at, "--shards 2")));
     for (at, (name, port)) in peers.iter().enumerate().skip(3) {
-        dkv.retry(&members[0], &format!("member add {name} 127.0.0.1:{port}"));
+        dkv.request(&members[0], &format!("member add {name} 127.0.0.1:{port}"));
         members.push(serve(at, "--initial-cluster-state existing"));
+        eventually("the promotion", || members[at].get("/readyz").status == 200);
     }
     let router = &members[3];
     let replicas =
@@ -150,7 +154,7 @@ fn a_cluster_grows_to_six_members_and_shrinks_again_under_load() {
         let change = |line: &str| {
             let before = acknowledged.load(Ordering::Relaxed);
             eventually("writes", || acknowledged.load(Ordering::Relaxed) > before + 20);
-            dkv.retry(router, line);
+            dkv.request(router, line);
         };
         change("shard rebalance");
         eventually("one replica each", || peers.iter().all(|(name, _)| replicas(name) == 1));
@@ -166,8 +170,9 @@ fn a_cluster_grows_to_six_members_and_shrinks_again_under_load() {
 
     drop(members);
     let members = [3, 4, 5].map(|at| serve(at, ""));
-    let found = dkv.retry(&members[1], "get k/ --prefix --json");
-    let found: Value = serde_json::from_slice(&found).expect("the text is JSON");
+    await_cluster(&members);
+    let found = dkv.request(&members[1], "get k/ --prefix --json");
+    let found: Value = serde_json::from_str(&found).expect("the text is JSON");
     let mut sides = BTreeMap::<u64, usize>::new();
     for kv in found["kvs"].as_array().expect("the value is a list") {
         let number = kv["key"].as_str().and_then(|key| key.split('/').nth(1)?.parse().ok());
@@ -191,7 +196,8 @@ fn a_lost_replica_is_replaced_and_a_lost_majority_does_not_start_again() {
     };
     let await_three_copies = |member: &Member| {
         eventually("three voters with the key", || {
-            let list: Value = serde_json::from_slice(&dkv.retry(member, "shard list --json")).ok()?;
+            let list: Value =
+                serde_json::from_str(&dkv.try_request(member, "shard list --json").ok()?).ok()?;
             let replicas = list["groups"][0]["replicas"].as_array()?;
             let has_key =
                 |replica: &&Value| replica["state"]["keys"] == 1 && replica["state"]["is_voter"] == true;
@@ -199,11 +205,14 @@ fn a_lost_replica_is_replaced_and_a_lost_majority_does_not_start_again() {
         })
     };
     let [a, b, c] = ["a", "b", "c"].map(serve);
-    dkv.retry(&a, "put k v");
+    dkv.request(&a, "put k v");
     await_three_copies(&a);
 
     drop(c);
-    eventually("the refusal", || error(&a, "shard add").contains("needs 3 running members"));
+    despite(Fault::Kill, || {
+        let refusal = error(&a, "shard add");
+        if refusal.contains("needs 3 running members") { Ok(()) } else { Err(refusal) }
+    });
     lose("c");
     let c = serve("c");
     await_three_copies(&c);
@@ -211,7 +220,8 @@ fn a_lost_replica_is_replaced_and_a_lost_majority_does_not_start_again() {
     drop((a, b, c));
     ["a", "b"].into_iter().for_each(lose);
     let [a, _b] = ["a", "b"].map(serve);
-    dkv.retry(&a, "move-leader a");
+    // The member is never ready, because its data group has no replica.
+    despite(Fault::Restart, || dkv.try_request(&a, "move-leader a"));
     assert!(error(&a, "get k").contains("no leader"));
     assert!(!dkv.path("a/groups/1").exists());
 }
@@ -229,14 +239,14 @@ fn sharding_is_chosen_at_the_first_start() {
     assert!(error("new", "--shards 65", 2).contains("a member can hold at most 64"));
     assert!(error("new", "--shards 2 --max-level 1", 2).contains("omit --max-level"));
 
-    dkv.retry(&dkv.serve("a", &flags, &[]), "put k v");
+    dkv.request(&dkv.serve("a", &flags, &[]), "put k v");
     assert!(error("a", "--shards 2", 1).contains("the cluster is not sharded"));
     fs::create_dir(dkv.path("a/groups")).expect("the directory is writable");
     assert!(error("a", "", 1).contains("this member's cluster is not sharded"));
 
     fs::remove_dir_all(dkv.path("a")).expect("the directory is writable");
-    dkv.retry(&dkv.serve("a", &format!("{flags} --shards 2"), &[]), "put k v");
-    assert_eq!(dkv.retry(&dkv.serve("a", &flags, &[]), "get k"), b"k\nv\n");
+    dkv.request(&dkv.serve("a", &format!("{flags} --shards 2"), &[]), "put k v");
+    assert_eq!(dkv.request(&dkv.serve("a", &flags, &[]), "get k"), "k\nv\n");
     fs::remove_dir_all(dkv.path("a/groups")).expect("the directory is writable");
     assert!(error("a", "", 1).contains("groups is missing"));
 }

@@ -106,7 +106,8 @@ fn a_self_signed_certificate_lasts_until_the_hosts_change() {
         ["", "--cipher-suites= --tls-max-version=", "--advertise-client-urls https://127.0.0.2:1"].map(
             |flags| {
                 let member = alone(&dkv, &format!("--auto-tls {flags}"));
-                dkv.retry(&member, &format!("get key --serializable --cacert {SELF_SIGNED}"));
+                let read = format!("get key --serializable --cacert {SELF_SIGNED}");
+                dkv.try_request(&member, &read).expect("the client trusts the certificate");
                 fs::read(dkv.path(SELF_SIGNED)).expect("the file exists")
             },
         );
@@ -134,12 +135,12 @@ fn a_client_needs_an_allowed_name_and_a_changed_revocation_list_takes_effect() {
         &dkv,
         &format!("{} --client-crl-file crl --client-cert-allowed-hostname a.test,b.test", files("", "a")),
     );
-    dkv.retry(&member, &read_as("b"));
+    dkv.try_request(&member, &read_as("b")).expect("the certificate is accepted");
     assert!(is_refused(&dkv, &member, "a") && is_refused(&dkv, &member, "c"));
     dkv.await_log("a", "has no allowed name");
 
     write(revoking(&dkv, "b").pem().expect("the revocation list encodes").as_bytes());
-    dkv.retry(&member, &read_as("a"));
+    eventually("the new revocation list", || dkv.try_request(&member, &read_as("a")));
     write(b"");
     dkv.await_log("a", "the previous files stay in use");
     assert!(is_refused(&dkv, &member, "b"));
@@ -206,7 +207,7 @@ fn files_from_windows_read_the_same() {
         fs::write(path, bytes).expect("there is space");
     }
     let member = alone(&dkv, &format!("{} --client-crl-file certs/crl", files("", "a")));
-    dkv.retry(&member, &read_as("b"));
+    dkv.try_request(&member, &read_as("b")).expect("the certificate is accepted");
     assert!(is_refused(&dkv, &member, "c"));
     dkv.succeed("doctor certs/a.crt certs/b.crt");
 }
@@ -289,7 +290,7 @@ fn peers_without_a_ca_trust_that_of_the_system_and_admit_no_newcomer() {
     let pair = "--peer-cert-file certs/a.crt --peer-key-file certs/a.key";
     let flags = format!("{pair} {}", initial_cluster(&[("a", a), ("b", b)]));
     let members = ["a", "b"].map(|name| dkv.serve(name, &flags, &[("SSL_CERT_FILE", "certs/ca.crt")]));
-    dkv.retry(&members[0], "put key value");
+    dkv.request(&members[0], "put key value");
     dkv.await_log("a", "the peer port authenticates no peer");
     let _trusting = spawn(&dkv, "c", c, &format!("{} --join 127.0.0.1:{a}", files("peer-", "c")));
     dkv.await_log("c", "dkv config set open-join on");

@@ -22,7 +22,7 @@ use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::oneshot;
 
 use crate::kit::in_process::{MEMBERS, SHORT_REQUEST_TIMEOUT, put, settings};
-use crate::kit::{Scratch, bind_when_free, dkv, eventually_async};
+use crate::kit::{Fault, Scratch, bind_when_free, despite_async, dkv, eventually_async};
 
 const UNRELIABLE: LinkProfile =
     LinkProfile { loss: 10, doubling: 100, delay: 200, delay_max: Duration::from_millis(40) };
@@ -156,6 +156,13 @@ impl Cluster {
         self.members.iter().flatten().map(|member| &member.client)
     }
 
+    /// Restarts all members with these timeouts, or with the short ones.
+    fn restart_with(&mut self, timeouts: Option<Timeouts>, kind: Kind) {
+        self.timeouts = timeouts;
+        (0..MEMBERS).for_each(|id| self.stop(id));
+        (0..MEMBERS).for_each(|id| self.start(id, kind));
+    }
+
     /// Waits for the leader if `is_leader` is set, and otherwise for a follower that knows its leader.
     async fn member(&self, is_leader: bool) -> &Client {
         let fits = |client: &&Client| {
@@ -165,14 +172,15 @@ impl Cluster {
         eventually_async("there is a leader", async || self.clients().find(fits)).await
     }
 
-    /// Writes keys through a follower, which forwards them. Returns the keys.
-    async fn write(&self, prefix: &str, count: u64) -> Vec<String> {
+    /// Writes keys through a follower, which forwards them. Only a `fault` excuses an error. Returns the keys.
+    async fn write(&self, prefix: &str, count: u64, fault: Option<Fault>) -> Vec<String> {
         let keys: Vec<_> = (0..count).map(|number| format!("{prefix}-{number}")).collect();
         for key in &keys {
-            eventually_async("a write succeeds", async || {
-                self.member(false).await.propose(&put(key)).await.ok()
-            })
-            .await;
+            let write = async || self.member(false).await.propose(&put(key)).await.map(drop);
+            match fault {
+                Some(fault) => despite_async(fault, write).await,
+                None => write().await.expect("the write succeeds"),
+            }
         }
         keys
     }
@@ -198,10 +206,12 @@ impl Cluster {
     }
 }
 
-async fn a_late_member_gets_a_snapshot(cluster: &mut Cluster, kind: Kind) {
+async fn a_late_member_gets_a_snapshot(cluster: &mut Cluster, kind: Kind, fault: Option<Fault>) {
+    // Without a fault every write must succeed, so a busy machine must not cause an election.
+    cluster.timeouts = fault.is_none().then(Timeouts::default);
     cluster.start(0, kind);
     cluster.start(1, kind);
-    let keys = cluster.write("early", 60).await;
+    let keys = cluster.write("early", 60, fault).await;
     for client in cluster.clients() {
         eventually_async("the log is purged", async || {
             client.status().await.filter(|status| status.snapshot.0 > 0)
@@ -210,13 +220,14 @@ async fn a_late_member_gets_a_snapshot(cluster: &mut Cluster, kind: Kind) {
     }
     cluster.start(2, kind);
     cluster.assert_replicated(&keys).await;
+    cluster.restart_with(None, kind);
 }
 
 async fn a_restarted_member_catches_up(cluster: &mut Cluster, kind: Kind) {
     for is_leader in [false, true] {
         let id = cluster.member(is_leader).await.raft_status().id.0;
         cluster.stop(id);
-        let keys = cluster.write(&format!("restart-{is_leader}"), 3).await;
+        let keys = cluster.write(&format!("restart-{is_leader}"), 3, Some(Fault::Kill)).await;
         cluster.start(id, kind);
         cluster.assert_replicated(&keys).await;
     }
@@ -248,8 +259,8 @@ async fn write_between_cuts(writer: u64, clients: Vec<Client>, faults: Faults) -
     let mut written = Vec::new();
     for number in 0..WRITES_EACH {
         let key = format!("{writer}-{number}");
-        if random.pick(&clients).propose(&put(&key)).await.is_ok() {
-            if let Ok(view) = random.pick(&clients).read().await {
+        if Fault::Partition.tolerate(random.pick(&clients).propose(&put(&key)).await).is_ok() {
+            if let Ok(view) = Fault::Partition.tolerate(random.pick(&clients).read().await) {
                 assert!(
                     view.get(key.as_bytes()).expect("memory does not fail").is_some(),
                     "{key} is not seen"
@@ -288,13 +299,12 @@ async fn acknowledged_writes_survive_cuts(cluster: &Cluster) {
 /// The second put returns the first value, so the request, the entry and the reply are all large.
 async fn large_values_pass_in_both_directions(cluster: &mut Cluster, kind: Kind) {
     // On a slow machine a large request would never finish within the short timeouts.
-    cluster.timeouts = Some(Timeouts::default());
-    (0..MEMBERS).for_each(|id| cluster.stop(id));
-    (0..MEMBERS).for_each(|id| cluster.start(id, kind));
+    cluster.restart_with(Some(Timeouts::default()), kind);
     let value: Vec<_> = (0..LARGE_BYTES).map(|at| (at % 251) as u8).collect();
     let command = Command::new(Op::Put(Put { prev_kv: true, ..Put::new("large", value.clone()) }));
     eventually_async("a large reply arrives", async || {
-        let (_, response) = cluster.member(false).await.propose(&command).await.ok()?;
+        let outcome = cluster.member(false).await.propose(&command).await;
+        let (_, response) = Fault::Restart.tolerate(outcome).ok()?;
         (response.size_bytes() > LARGE_BYTES as u64).then_some(())
     })
     .await;
@@ -306,7 +316,9 @@ async fn large_values_pass_in_both_directions(cluster: &mut Cluster, kind: Kind)
 async fn conforms(name: &str, kind: Kind, profile: LinkProfile) {
     let mut cluster = Cluster::new(name);
     cluster.faults.set(profile);
-    a_late_member_gets_a_snapshot(&mut cluster, kind).await;
+    let fault = (profile != LinkProfile::default()).then_some(Fault::Partition);
+    a_late_member_gets_a_snapshot(&mut cluster, kind, fault).await;
+    cluster.assert_replicated(&[]).await;
     acknowledged_writes_survive_cuts(&cluster).await;
     a_restarted_member_catches_up(&mut cluster, kind).await;
     a_membership_change_is_forwarded(&cluster, kind).await;
@@ -356,7 +368,7 @@ async fn quic_falls_back_to_tcp_and_returns() {
     cluster.start(0, Kind::Quic);
     for (prefix, kind) in [("tcp", Kind::Tls), ("quic", Kind::QuicOnly), ("tcp-again", Kind::Tls)] {
         cluster.start(1, kind);
-        let keys = cluster.write(prefix, 3).await;
+        let keys = cluster.write(prefix, 3, Some(Fault::Restart)).await;
         cluster.assert_replicated(&keys).await;
         cluster.stop(1);
     }

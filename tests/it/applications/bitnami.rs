@@ -1,7 +1,7 @@
 //! When a pod restarts, Bitnami's scripts start etcd and read its log until a line says whether it is still a member.
 
 use crate::kit::etcd_link::dkv_as_etcd;
-use crate::kit::{Member, Scratch, free_address};
+use crate::kit::{Member, Scratch, await_cluster, free_address};
 
 #[test]
 #[ignore = "slow"]
@@ -22,9 +22,11 @@ fn the_log_says_in_etcds_words_whether_the_member_still_belongs() {
     for member in &mut members {
         member.await_log("established TCP streaming connection with remote peer");
     }
+    await_cluster(&members);
     members[2].process.kill();
-    members[0].retry(&["put", "key", "value"]);
-    members[0].retry(&["member", "remove", "c"]);
+    members[0].await_ready();
+    members[0].request(&["put", "key", "value"]);
+    members[0].request(&["member", "remove", "c"]);
     let (_, log) = start(2).await_exit();
     assert!(log.contains("the member has been permanently removed from the cluster"), "{log}");
     assert!(!log.contains("established TCP"), "{log}");

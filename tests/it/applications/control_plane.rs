@@ -82,6 +82,8 @@ impl ControlPlane {
             server.assert_running();
             api.get_text("/readyz")
         });
+        // The API server creates this Service last, after its namespace and the range of its address.
+        eventually("the default Service", || api.get("/api/v1/namespaces/default/services/kubernetes"));
         (api, server)
     }
 

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::kit::documents::read;
 use crate::kit::programs::installed;
-use crate::kit::{Dkv, eventually, free_port, initial_cluster, isolated, parse, run};
+use crate::kit::{Dkv, await_cluster, eventually, free_port, initial_cluster, isolated, parse, run};
 
 /// The labels that Prometheus adds to every series.
 const TARGET: &str = r#"job="dkv",instance="a""#;
@@ -16,7 +16,8 @@ const TARGET: &str = r#"job="dkv",instance="a""#;
 fn scrape(dkv: &Dkv, flags: &str) -> Vec<String> {
     let flags = format!("{} {flags}", initial_cluster(&[("a", free_port()), ("b", free_port())]));
     let members = ["a", "b"].map(|name| dkv.serve(name, &flags, &[]));
-    dkv.retry(&members[0], "put key value");
+    await_cluster(&members);
+    dkv.request(&members[0], "put key value");
     let lines = eventually("a leader", || {
         let mut bodies = members.iter().map(|member| Vec::from_iter(member.get("/metrics").lines()));
         bodies.find(|lines| lines.iter().any(|line| line.starts_with("dkv_peer_answers{")))

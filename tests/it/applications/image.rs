@@ -7,7 +7,7 @@ use std::process::Command;
 use crate::kit::documents::read;
 use crate::kit::programs::has_all;
 use crate::kit::{
-    DKV, Process, Scratch, eventually, free_address, isolated, output, parse, printed, run, succeed,
+    DKV, Process, Scratch, eventually, free_address, isolated, output, parse, printed, succeed,
 };
 
 /// The arguments of each such instruction in a target of the Dockerfile.
@@ -108,7 +108,7 @@ fn the_image_for_distributions_logs_json_and_restores_its_snapshot_with_etcds_to
 
     let (member, log) = start("data-dir: first");
     assert!(log.lines().all(|line| parse(line)["msg"].is_string()), "{log}");
-    eventually("a put", || run(&mut ask("etcdctl put key kept")));
+    succeed(&mut ask("etcdctl put key kept"));
     for line in ["etcdctl get key", "dkv get key"] {
         let found = output(&mut ask(line));
         assert!(printed(&found).contains("kept") && found.stderr.is_empty(), "{found:?}");

@@ -11,7 +11,7 @@ use std::process::Command;
 use crate::kit::documents::recipe;
 use crate::kit::machines::Machines;
 use crate::kit::programs::{has, has_all, installed, skip_even_in_ci};
-use crate::kit::{DKV, Process, Scratch, eventually, isolated, run};
+use crate::kit::{DKV, Process, Scratch, eventually, isolated, run, succeed};
 
 /// An address that is reserved for documentation.
 const ADDRESS: &str = "192.0.2.1";
@@ -138,7 +138,7 @@ fn dkv_starts_with_the_command_line_of_kubeadm() {
             "--endpoints=https://{host}:2379 --cacert=pki/etcd/ca.crt --cert=pki/etcd/healthcheck-client.crt \
              --key=pki/etcd/healthcheck-client.key {request}"
         );
-        eventually(request, || run(node.command("etcdctl").args(line.split(' '))))
+        succeed(node.command("etcdctl").args(line.split(' ')))
     };
     assert_eq!(etcdctl("127.0.0.1", "put k v"), "OK\n");
     assert_eq!(etcdctl(ADDRESS, "get k"), "k\nv\n");

@@ -24,7 +24,6 @@ fn kubernetes_runs_on_three_members() {
     let mut cluster = Cluster::start("kubernetes");
     let mut control_plane = ControlPlane::start(&tools.join("bin"), &cluster);
     let api = &control_plane.api;
-    eventually("the default namespace", || api.get("/api/v1/namespaces/default"));
 
     let first_page = pages_show_one_revision(api);
     the_cache_serves_consistent_lists(api);
@@ -166,11 +165,11 @@ fn kill_members_during_writes(api: &Api, cluster: &mut Cluster, watch: &mut Watc
 
 fn no_event_is_lost_when_members_are_killed(api: &Api, cluster: &mut Cluster) {
     let query = format!("{CONFIG_MAPS}?labelSelector=load");
-    let mut watch = api.watch(&query, revision(&eventually("a list", || api.get(&query))));
+    let mut watch = api.watch(&query, revision(&api.get(&query).expect("the objects are listed")));
     let [config_maps, secrets] = kill_members_during_writes(api, cluster, &mut watch);
 
     // A create that was not acknowledged may have taken effect. The list says which ones did.
-    let mut stored = versions(&eventually("a list", || api.get(&query)));
+    let mut stored = versions(&api.get(&query).expect("the objects are listed"));
     stored.sort_by_key(|(_, revision)| *revision);
     assert!(config_maps.iter().all(|created| stored.contains(created)), "{config_maps:?}, {stored:?}");
     let watched = eventually("the last event", || {

@@ -7,9 +7,9 @@ use serde_json::{Value, json};
 
 use super::cluster::{Cluster, NAMES};
 use super::control_plane::{Api, ControlPlane, revision};
-use super::objects::{CONFIG_MAPS, create};
+use super::objects::CONFIG_MAPS;
 use crate::kit::programs::{has_all, installed};
-use crate::kit::{DKV, Process, eventually, isolated, parse, run, succeed};
+use crate::kit::{DKV, Fault, Process, despite, eventually, isolated, parse, run, succeed};
 
 /// The API server reads ConfigMaps from the store, and Secrets from its watch cache.
 const COLLECTIONS: [&str; 2] = [CONFIG_MAPS, "/api/v1/namespaces/default/secrets"];
@@ -58,7 +58,7 @@ impl Distribution {
     }
 
     fn etcdctl(&self, member: usize, line: &str) -> String {
-        eventually(line, || run(&mut self.cluster.etcdctl_at(member, line)))
+        succeed(&mut self.cluster.etcdctl_at(member, line))
     }
 
     /// Adds the second and the third member as learners, and promotes them.
@@ -68,7 +68,8 @@ impl Distribution {
             let add = format!("member add {} --learner --peer-urls={url} -w json", NAMES[member]);
             let id = parse(&self.etcdctl(0, &add))["member"]["ID"].as_u64().expect("the member has an id");
             self.start(member, &format!("--initial-cluster-state=existing {}", self.initial_flags(member)));
-            self.etcdctl(0, &format!("member promote {id:x}"));
+            let promote = format!("member promote {id:x}");
+            despite(Fault::MembershipChange, || run(&mut self.cluster.etcdctl_at(0, &promote)));
         }
         self.await_three_voters();
     }
@@ -91,7 +92,7 @@ impl Distribution {
         };
         for asked in 0..3 {
             eventually("three voters at their addresses", || {
-                let list = self.etcdctl(asked, "member list");
+                let list = run(&mut self.cluster.etcdctl_at(asked, "member list"))?;
                 let is_complete = list.lines().count() == 3 && (0..3).all(|member| is_voter(&list, member));
                 is_complete.then_some(()).ok_or(list)
             });
@@ -115,7 +116,12 @@ fn add_and_check(api: &Api, created: &mut [Vec<Value>; 2], name: &str) -> u64 {
     let mut latest = 0;
     for (collection, expected) in COLLECTIONS.into_iter().zip(created) {
         let metadata = json!({ "name": name, "labels": { "test": "" } });
-        let object = create(api, collection, &json!({ "metadata": metadata, "data": { "key": "a2VwdA==" } }));
+        let object = json!({ "metadata": metadata, "data": { "key": "a2VwdA==" } });
+        let path = format!("{collection}/{name}");
+        // The API server may still be connected to a member that has stopped. A failed attempt may take effect.
+        let object = despite(Fault::Restart, || {
+            api.create(collection, &object).or_else(|error| api.get(&path).or(Err(error)))
+        });
         latest = revision(&object);
         let content = |object: &Value| json!([object["metadata"], object["data"]]);
         expected.push(content(&object));

@@ -22,11 +22,8 @@ pub(super) fn versions(list: &Value) -> Vec<Version> {
     list["items"].as_array().expect("a list has items").iter().map(version).collect()
 }
 
-/// Creates an object. If an attempt fails but takes effect, the object is read instead.
 pub(super) fn create(api: &Api, collection: &str, object: &Value) -> Value {
-    let path =
-        format!("{collection}/{}", object["metadata"]["name"].as_str().expect("the object has a name"));
-    eventually(&path, || api.create(collection, object).or_else(|error| api.get(&path).or(Err(error))))
+    api.create(collection, object).unwrap_or_else(|error| panic!("{collection}: {error}"))
 }
 
 /// No kubelet runs, so the Pods stay pending and no image is pulled.

@@ -32,8 +32,9 @@ fn a_flood_of_one_resource_stops_at_its_quota() {
     let mut is_flood_refused = || {
         attempts += 1;
         let outcome = api.create(CONFIG_MAPS, &config_map(&format!("flood-{attempts}")));
-        outcome
-            .is_err_and(|error| error.contains("quota exceeded") && error.contains("/registry/configmaps/"))
+        let Err(error) = outcome else { return false };
+        assert!(error.contains("quota exceeded") && error.contains("/registry/configmaps/"), "{error}");
+        true
     };
     eventually("a refusal", &mut is_flood_refused);
 
@@ -41,18 +42,16 @@ fn a_flood_of_one_resource_stops_at_its_quota() {
     create(&api, LEASES, &json!({ "metadata": { "name": "node" } }));
     for round in 0..10 {
         eventually("a further refusal", &mut is_flood_refused);
-        eventually("a renewal", || {
-            let path = format!("{LEASES}/node");
-            let mut lease = api.get(&path)?;
-            lease["spec"] = json!({ "holderIdentity": format!("holder-{round}") });
-            api.update(&path, &lease)
-        });
+        let path = format!("{LEASES}/node");
+        let mut lease = api.get(&path).expect("the Lease exists");
+        lease["spec"] = json!({ "holderIdentity": format!("holder-{round}") });
+        api.update(&path, &lease).expect("the Lease is renewed");
     }
     let space = parse(&dkv("du /registry/configmaps/ --json"));
     assert_eq!([&space["total"]["keys"], &space["quotas"][0]["keys"]], [KEYS_MAX; 2]);
     assert_eq!(space["total"]["bytes"], space["quotas"][0]["bytes"]);
 
-    eventually("a delete", || api.delete(CONFIG_MAPS));
+    api.delete(CONFIG_MAPS).expect("the quota allows a delete");
     create(&api, CONFIG_MAPS, &config_map("afterwards"));
     eventually("a ready API server", || api.get_text("/readyz"));
     processes.iter_mut().for_each(|process| process.assert_running());

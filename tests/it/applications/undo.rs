@@ -18,12 +18,7 @@ fn the_objects_of_a_namespace_come_back_without_a_restart() {
         kubectl.args(["--kubeconfig=kubeconfig.json", "--cache-dir=cache", "--namespace=shop"]);
         run(kubectl.args(line.split(' ')))
     };
-    let create = |line: &str| {
-        eventually(line, || {
-            kubectl(&format!("create {line}"))
-                .or_else(|it| if it.contains("exists") { Ok(it) } else { Err(it) })
-        })
-    };
+    let create = |line: &str| kubectl(&format!("create {line}")).expect("the object is created");
     let dkv = |line: &str| {
         let mut dkv = isolated(DKV, cluster.directory());
         dkv.args(["--cacert=certs/ca.crt", "--cert=certs/client.crt", "--key=certs/client.key"]);
@@ -31,9 +26,8 @@ fn the_objects_of_a_namespace_come_back_without_a_restart() {
     };
     let objects = || {
         let columns = "jsonpath={range.items[*]}{.kind},{.metadata.name},{.metadata.uid},{.data};{end}";
-        let listed = eventually("a list", || {
-            kubectl(&format!("get configmaps,secrets,deployments,services -o {columns}"))
-        });
+        let listed = kubectl(&format!("get configmaps,secrets,deployments,services -o {columns}"));
+        let listed = listed.expect("the objects are listed");
         Vec::from_iter(listed.split_terminator(';').map(str::to_owned))
     };
 
@@ -70,6 +64,6 @@ fn the_objects_of_a_namespace_come_back_without_a_restart() {
     let mut after = objects();
     after.sort();
     assert_eq!(after, expected);
-    eventually("a write to a restored object", || kubectl("scale deployment web --replicas=2"));
+    kubectl("scale deployment web --replicas=2").expect("a restored object can be written");
     server.assert_running();
 }

@@ -15,7 +15,9 @@ use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
 use crate::kit::programs::{has, program};
-use crate::kit::{Scratch, bind_when_free, eventually_async, free_address, succeed, succeed_in};
+use crate::kit::{
+    Fault, Scratch, bind_when_free, despite_async, eventually_async, free_address, succeed, succeed_in,
+};
 
 const LIMIT: Duration = Duration::from_secs(60);
 
@@ -119,7 +121,8 @@ async fn a_member_joins_over_tls_and_learns_of_its_removal() {
     let id =
         list.lines().find(|line| line.contains(second.peer_url())).and_then(|line| line.split(',').next());
     let remove = format!("{flags} member remove {}", id.expect("it is listed"));
-    eventually_async("the removal", async || attempt(&first, &remove).await).await;
+    // The promotion of the new member may still be under way.
+    despite_async(Fault::MembershipChange, async || attempt(&first, &remove).await).await;
     assert_eq!(timeout(LIMIT, second.failed()).await.expect("it stops").kind(), ErrorKind::Removed);
     assert_eq!(second.stop().await.map_err(|error| error.kind()), Err(ErrorKind::Removed));
 }
@@ -159,7 +162,7 @@ async fn three_members_outlive_the_stop_of_each() {
     members.extend([start(builder("b")).await, start(builder("c")).await]);
     for (name, _) in &cluster {
         members.remove(0).stop().await.expect("it stops");
-        eventually_async("a put", async || attempt(&members[0], &format!("put k {name}")).await).await;
+        despite_async(Fault::Kill, async || attempt(&members[0], &format!("put k {name}")).await).await;
         let restart = async || match builder(name).start().await {
             Err(error) if error.kind() == ErrorKind::Listen => Err(error),
             started => Ok(started.expect("it starts")),

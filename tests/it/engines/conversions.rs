@@ -18,7 +18,7 @@ use dkv::sim::servers::{Step, ValueStore, Write};
 use super::running::{Running, Site, extras, settings};
 use super::{delete, put};
 use crate::kit::engines::DISK_WORKS;
-use crate::kit::{OFTEN, SmallDisk, free_address, poll};
+use crate::kit::{Fault, OFTEN, SmallDisk, despite, free_address, poll};
 
 /// Every order of the flushes, the steps of the conversion and one crash.
 #[test]
@@ -78,7 +78,7 @@ fn a_large_delete_converts_only_its_rows(kind: EngineKind, free_mib: u64, growth
     old.await_level_2();
     for number in 0..100 {
         let command = put(key(number), vec![number; 1_000_000]);
-        poll(OFTEN, "a put succeeds", || block_on(old.client.propose(&command)).is_ok());
+        block_on(old.client.propose(&command)).expect("the put succeeds");
     }
     old.stop();
     disk.leave_free(free_mib);
@@ -92,7 +92,7 @@ fn a_large_delete_converts_only_its_rows(kind: EngineKind, free_mib: u64, growth
         let command = delete(KeyRange::prefix("z"));
         let client = &server.client;
         let deleting =
-            scope.spawn(move || poll(OFTEN, "the delete", || block_on(client.propose(&command)).is_ok()));
+            scope.spawn(move || despite(Fault::FullDisk, || block_on(client.propose(&command)).map(drop)));
         poll(OFTEN, "the delete ends", || {
             peak_mib = peak_mib.max(allocated_mib(&directory, "store-"));
             deleting.is_finished()

@@ -16,7 +16,7 @@ use dkv::replica::Failure;
 use super::running::{Running, alone, assert_has, disk_with_keys, extras};
 use super::{delete, duplicate, names, put, read_file, store_name};
 use crate::kit::engines::{DISK_WORKS, SMALL_CACHE_BYTES, TERM, apply, options, raise, raise_to_3};
-use crate::kit::{OFTEN, poll};
+use crate::kit::{self, OFTEN, despite, poll};
 
 const FAULTS: [Fault; 2] = [Fault::PowerLoss, Fault::Broken];
 
@@ -184,7 +184,10 @@ fn a_store_behind_the_checkpoint_is_refused() {
     let older = read_file(&disk, &name);
     let server = Running::start(&disk, &alone(4), &extras(Redb)).expect(DISK_WORKS);
     let applied = server.client.raft_status().last;
-    poll(OFTEN, "there is a later checkpoint", || server.try_put(0).is_ok() && server.snapshot() > applied);
+    poll(OFTEN, "there is a later checkpoint", || {
+        server.try_put(0).expect(DISK_WORKS);
+        server.snapshot() > applied
+    });
     server.try_put(0).expect(DISK_WORKS);
     server.stop();
     disk.damage(&name, |bytes| *bytes = older);
@@ -217,7 +220,7 @@ fn a_full_disk_refuses_writes_serves_reads_and_loses_nothing() {
     assert_has(&server.read(), 100);
 
     disk.free();
-    poll(OFTEN, "writes are accepted again", || server.try_put(100).is_ok());
+    despite(kit::Fault::FullDisk, || server.try_put(100));
     let expected = dkv::node::backup::hash(&server.read());
     server.stop();
     disk.crash(&mut Random::new(0));

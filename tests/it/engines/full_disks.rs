@@ -16,7 +16,9 @@ use super::{delete, names};
 use crate::kit::engines::DISK_WORKS;
 use crate::kit::etcd::defragment;
 use crate::kit::programs::has;
-use crate::kit::{Member, OFTEN, SELDOM, SmallDisk, dkv, free_address, output_with_input, poll, printed};
+use crate::kit::{
+    Fault, Member, OFTEN, SELDOM, SmallDisk, despite, dkv, free_address, output_with_input, poll, printed,
+};
 
 fn leave_behind(disk: &SimulatedDisk, name: &str) {
     disk.create(name).and_then(|mut file| file.write_at(0, b"unfinished")).expect(DISK_WORKS);
@@ -61,9 +63,7 @@ fn a_change_of_engine_takes_the_space_of_an_interrupted_one() {
         disk.leave_free(0);
         fs::rename(disk.join("ballast"), directory.join(format!("store-{:020}.redb", 99))).expect(DISK_WORKS);
         let member = Member::alone(&directory, &["--engine=redb"]);
-        poll(SELDOM, "the keys are served", || {
-            member.prints(&["get", "large/", "--prefix"]).len() > 8_000_000
-        });
+        assert!(member.request(&["get", "large/", "--prefix"]).len() > 8_000_000);
     }
 }
 
@@ -85,7 +85,7 @@ fn a_start_needs_no_space_for_the_flush_that_did_not_fit() {
         disk.leave_free(5);
         poll(OFTEN, "no flush waits", || server.client.has_space());
         disk.leave_free(0);
-        block_on(server.client.propose(&delete(KeyRange::all()))).is_ok()
+        Fault::FullDisk.tolerate(block_on(server.client.propose(&delete(KeyRange::all())))).is_ok()
     });
     poll(OFTEN, "a flush waits for space", || !server.client.has_space());
     drop(server.end());
@@ -93,7 +93,7 @@ fn a_start_needs_no_space_for_the_flush_that_did_not_fit() {
     let server = start().expect("the member starts on the full disk");
     assert_eq!(server.client.view().count(&KeyRange::all()), Ok(0));
     fs::remove_file(disk.join("ballast")).expect(DISK_WORKS);
-    server.put_all(0..1);
+    despite(Fault::FullDisk, || server.try_put(0));
     server.stop();
 }
 
@@ -102,15 +102,15 @@ fn a_start_needs_no_space_for_the_flush_that_did_not_fit() {
 fn a_new_replica_waits_for_space_while_its_member_serves() {
     let Some(disk) = SmallDisk::new(200) else { return };
     let mut member = Member::alone(&disk.join("member"), &["--shards=1"]);
-    member.retry(&["put", "key", "value"]);
+    member.request(&["put", "key", "value"]);
     disk.leave_free(2);
-    member.retry(&["shard", "add", "--no-wait"]);
+    member.request(&["shard", "add", "--no-wait"]);
     member.await_log("cannot start the replica until the disk has more space");
     assert_eq!(member.prints(&["get", "key"]), "key\nvalue\n");
 
     disk.leave_free(100);
-    member.retry(&["shard", "wait"]);
-    member.retry(&["put", "key", "later"]);
+    member.request(&["shard", "wait"]);
+    despite(Fault::FullDisk, || member.try_request(&["put", "key", "later"]));
 }
 
 /// Puts large values until the member refuses one.
@@ -120,7 +120,9 @@ fn fill_disk(member: &Member) {
     poll(OFTEN, "the disk is full", || {
         count += 1;
         let mut put = dkv(&["put", &format!("large/{count}"), "--endpoints", &member.address]);
-        printed(&output_with_input(&mut put, &value)).contains("database space exceeded")
+        let output = output_with_input(&mut put, &value);
+        let outcome = if output.status.success() { Ok(()) } else { Err(printed(&output)) };
+        Fault::FullDisk.tolerate(outcome).is_err_and(|error| error.contains("database space exceeded"))
     });
 }
 
@@ -148,15 +150,19 @@ fn an_operator_frees_a_disk_that_puts_have_filled(kind: EngineKind) {
 
     disk.leave_free(0);
     let member = start();
-    poll(SELDOM, "reads work", || member.prints(&["get", "large/first"]).len() > 1_000_000);
+    assert!(member.request(&["get", "large/first"]).len() > 1_000_000);
     drop(member);
 
     disk.leave_free(40);
     let member = start();
-    poll(SELDOM, "a delete succeeds", || member.succeeds(&["del", "large/", "--prefix"]));
+    despite(Fault::FullDisk, || member.try_request(&["del", "large/", "--prefix"]));
     let revision = member.metric("etcd_debugging_mvcc_current_revision").to_string();
-    member.retry(&["compact", &revision]);
-    poll(SELDOM, "the space is free", || defragment(&member).status.success());
+    despite(Fault::FullDisk, || member.try_request(&["compact", &revision]));
+    despite(Fault::FullDisk, || {
+        let output = defragment(&member);
+        if output.status.success() { Ok(()) } else { Err(printed(&output)) }
+    });
+    poll(SELDOM, "the space is free", || member.metric("dkv_disk_has_room") == 1);
     member.put_large("large/last");
 }
 

@@ -24,12 +24,7 @@ fn start(directory: &Path, kind: EngineKind) -> Member {
 }
 
 fn get(member: &Member, prefix: &str) -> String {
-    let mut answer = (false, String::new());
-    poll(OFTEN, "a read succeeds", || {
-        answer = member.run(&["get", prefix, "--prefix"]);
-        answer.0
-    });
-    answer.1
+    member.request(&["get", prefix, "--prefix"])
 }
 
 /// The kill comes when the new store or image appears. On a busy machine the conversion may be over by then.
@@ -65,8 +60,8 @@ fn a_member_that_is_killed_during_a_conversion_loses_nothing() {
         let member = start(scratch.path(), kind);
         assert!(get(&member, "large/") == expected, "{kind}");
         poll(OFTEN, "the snapshot suits the engine", || {
-            member.succeeds(&["put", "small", "value"])
-                && names(&disk, "snapshot-0").is_empty() != (kind == Memory)
+            member.put("small", "value");
+            names(&disk, "snapshot-0").is_empty() != (kind == Memory)
         });
     }
 }

@@ -35,7 +35,7 @@ fn fjall_may_have_more_tables_than_the_process_may_open() {
     let value = "v".repeat(70_000);
     let member = start(96, scratch.path(), &["--engine=fjall"]).expect(DISK_WORKS);
     for number in 0..100 {
-        poll(OFTEN, "a put succeeds", || member.succeeds(&["put", &format!("k{number}"), &value]));
+        member.put(&format!("k{number}"), &value);
     }
     // With this cache, the rewrite puts each value in a table of its own.
     assert!(defragment(&member).status.success());
@@ -48,7 +48,7 @@ fn clients_leave_descriptors_for_every_group() {
     for (flags, expected) in [(&["--engine=fjall"][..], 142), (&["--engine=redb", "--shards=3"], 128)] {
         let scratch = scratch();
         let mut member = start(400, scratch.path(), flags).expect(DISK_WORKS);
-        poll(OFTEN, "a put succeeds", || member.succeeds(&["put", "key", "value"]));
+        member.put("key", "value");
         let clients: Vec<_> = (0..201).filter_map(|_| connect_http2(&member.address)).collect();
         assert!(clients.len() <= expected, "{flags:?}: {}", clients.len());
         member.await_log(&format!("limit of {expected} client connections"));
@@ -73,8 +73,8 @@ fn a_lack_of_descriptors_is_not_taken_for_damage() {
         };
         let member = start(400, scratch.path(), &flags).expect(DISK_WORKS);
         poll(OFTEN, "there is a checkpoint", || {
-            member.succeeds(&["put", "key", "value"])
-                && verify(400).is_ok_and(|text| text.contains("a checkpoint"))
+            member.put("key", "value");
+            verify(400).is_ok_and(|text| text.contains("a checkpoint"))
         });
         member.stop();
         let tool_errors: String = (4..100).map_while(|limit| verify(limit).err()).collect();
@@ -104,13 +104,15 @@ fn a_transfer_waits_for_space(engine: &str) {
     let [first, second, late] = [0, 1, 2].map(start);
     poll(OFTEN, "the level rises", || late.metric("dkv_feature_level") > 1);
     late.stop();
+    first.await_ready();
     // A member on disk keeps 32 MiB of its log.
     let rounds = if engine == "memory" { 9 } else { 36 };
     (0..rounds).for_each(|round| first.put_large(&format!("key{}", round % 4)));
     let revision = first.metric("etcd_debugging_mvcc_current_revision").to_string();
     assert!(first.succeeds(&["compact", &revision]));
     for member in [&first, &second] {
-        poll(OFTEN, "the compaction arrives", || member.succeeds(&["get", "none"]));
+        // A linearizable read waits until the member has applied the compaction.
+        member.request(&["get", "none"]);
         assert!(defragment(member).status.success());
     }
     // The restart drops the entries that are queued for the late member.
@@ -169,8 +171,7 @@ fn a_conversion_waits_for_space_and_the_member_keeps_serving() {
     assert!(member.succeeds(&["del", "large/0"]));
 
     fs::remove_file(ballast).expect(DISK_WORKS);
-    // The delete may have to wait for the rest of the conversion.
-    poll(OFTEN, "the delete succeeds", || member.succeeds(&["del", "large/", "--prefix"]));
     member.await_log("converted the store");
+    member.request(&["del", "large/", "--prefix"]);
     assert_eq!(member.prints(&["get", "", "--prefix"]), "");
 }

@@ -136,33 +136,25 @@ impl Running {
         block_on(self.client.propose(&put(key(number).as_str(), value(number)))).map(drop)
     }
 
-    /// Puts these keys all at once, and repeats the puts that an election interrupts.
+    /// Puts these keys all at once. Each put must succeed.
     pub(super) fn put_all(&self, numbers: std::ops::Range<usize>) {
         let client = self.client.clone();
         let all = self.runtime.spawn(async move {
             let one = |number| {
                 let client = client.clone();
                 let command = put(key(number).as_str(), value(number));
-                async move {
-                    while client.propose(&command).await.is_err() {
-                        tokio::time::sleep(Duration::from_millis(5)).await;
-                    }
-                }
+                async move { client.propose(&command).await.map(drop) }
             };
-            numbers.map(one).collect::<JoinSet<()>>().join_all().await;
+            numbers.map(one).collect::<JoinSet<_>>().join_all().await
         });
-        block_on(all).expect("the server runs");
+        for outcome in block_on(all).expect("the server runs") {
+            outcome.expect("the put succeeds");
+        }
     }
 
     /// A linearizable read.
     pub(super) fn read(&self) -> SharedEngine {
-        let mut view = None;
-        poll(OFTEN, "a read succeeds", || {
-            assert!(!self.has_ended(), "the server has stopped");
-            view = block_on(self.client.read()).ok();
-            view.is_some()
-        });
-        view.expect("the read succeeded")
+        block_on(self.client.read()).expect("the read succeeds")
     }
 
     pub(super) fn await_level_2(&self) {
@@ -182,7 +174,10 @@ pub(super) fn disk_with_keys(extras: &Extras, count: usize) -> SimulatedDisk {
     server.await_level_2();
     server.put_all(0..count);
     let applied = server.read().position().applied.index;
-    poll(OFTEN, "the log is purged", || server.try_put(0).is_ok() && server.snapshot() >= applied);
+    poll(OFTEN, "the log is purged", || {
+        server.try_put(0).expect(DISK_WORKS);
+        server.snapshot() >= applied
+    });
     server.try_put(0).expect("the record of the snapshot is synced before this entry");
     server.stop();
     disk

@@ -20,7 +20,7 @@ use super::running::{Running, Site, alone, assert_has, extras, settings};
 use super::{CONVERSIONS, assert_same_backups, names};
 use crate::kit::cases::size;
 use crate::kit::engines::{DISK_WORKS, scratch};
-use crate::kit::{OFTEN, Scratch, free_address, poll};
+use crate::kit::{Fault, OFTEN, Scratch, free_address, poll};
 
 const SNAPSHOT_ENTRIES: u64 = 20;
 
@@ -62,7 +62,7 @@ fn make_leader(members: &[Option<Running>], id: usize) {
         for member in running()
             .filter(|member| member.client.raft_status().leader == Some(member.client.raft_status().id))
         {
-            _ = block_on(member.client.move_leader(wanted));
+            drop(Fault::Transfer.tolerate(block_on(member.client.move_leader(wanted))));
         }
         running().all(|member| member.client.raft_status().leader == Some(wanted))
     });
@@ -315,8 +315,8 @@ fn restarts_convert_the_store(level: u8) {
                 count += more;
                 let has_files = kind == Memory || level == 1;
                 poll(OFTEN, "the directory has only what this engine needs", || {
-                    server.try_put(0).is_ok()
-                        && server.snapshot() > before
+                    server.try_put(0).expect(DISK_WORKS);
+                    server.snapshot() > before
                         && cluster.names(0, "snapshot-").is_empty() != has_files
                         && cluster.names(0, "image-").is_empty()
                 });

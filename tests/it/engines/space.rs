@@ -20,7 +20,7 @@ use super::{delete, names, put, store_name};
 use crate::kit::backups::names as file_names;
 use crate::kit::engines::{DISK_WORKS, TERM, content, options, raise, raise_to_3, scratch};
 use crate::kit::releases::unpack_fjall_store;
-use crate::kit::{SmallDisk, eventually, free_address};
+use crate::kit::{Fault, SmallDisk, despite, eventually, free_address};
 
 /// With this cache, only the test flushes.
 const CACHE_BYTES: u64 = 128 << 20;
@@ -197,7 +197,7 @@ fn a_blocked_reader_gives_way_on_a_nearly_full_disk(kind: EngineKind) {
     for reason in reasons.map(|error| error.expect("the read was ended").reason) {
         assert!(reason.contains("kept too much disk space") && reason.contains("nearly full"), "{reason}");
     }
-    server.put_all(2..3);
+    despite(Fault::FullDisk, || server.try_put(2));
     assert_eq!(server.read().range(&all).flatten().count(), 3);
     server.stop();
 }

@@ -5,7 +5,9 @@ use std::process::Stdio;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::kit::programs::program;
-use crate::kit::{Guard, Scratch, await_line, dkv, dkv_line, eventually, free_port, run};
+use crate::kit::{
+    Guard, Scratch, await_latest_level, await_line, await_ready, dkv, dkv_line, free_port, succeed,
+};
 
 /// A server that runs until it is dropped.
 pub(super) struct Server {
@@ -63,7 +65,9 @@ impl Server {
         let server = Server::dkv(&[]);
         let line =
             format!("takeover start --from 127.0.0.1:{} --endpoints 127.0.0.1:{}", source.port, server.port);
-        eventually("the start of the takeover", || run(&mut dkv_line(&line)));
+        await_ready(server.port);
+        await_latest_level(server.port);
+        succeed(&mut dkv_line(&line));
         Server { _source: Some(Box::new(source)), ..server }
     }
 

@@ -37,7 +37,7 @@ fn a_member_is_added_once_and_joins_under_another_spelling() {
     let (is_added, output) = first.run(&["member", "add", "b", &format!("127.0.0.1:0{b}")]);
     assert!(is_added, "{output}");
     let second = start("b", [&format!("{cluster},b=127.0.0.1:{b}"), "--initial-cluster-state=existing"]);
-    assert!((0..50).any(|_| second.run(&["get", "key"]) == (true, "key\nvalue\n".to_owned())));
+    assert_eq!(second.request(&["get", "key"]), "key\nvalue\n");
 }
 
 #[test]

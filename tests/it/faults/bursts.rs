@@ -3,8 +3,8 @@
 use dkv::api::messages::{PutRequest, PutResponse};
 use tokio::task::JoinSet;
 
-use crate::kit::Cluster;
 use crate::kit::connection::Connection;
+use crate::kit::{Cluster, await_cluster};
 
 /// Sends `count` concurrent puts of one key on each of `connections` connections to each of three members.
 async fn every_put_succeeds_once(name: &str, connections: usize, count: usize, put: PutRequest) {
@@ -13,6 +13,7 @@ async fn every_put_succeeds_once(name: &str, connections: usize, count: usize, p
     // election timeout, so unoptimised members also get the time for the whole burst.
     let start = |member| cluster.try_start_member(member, &[0, 1, 2], &["--election-timeout=20000"]);
     let members = [0, 1, 2].map(|member| start(member).expect("the member starts"));
+    await_cluster(&members);
     let mut clients = Vec::new();
     let mut before = 0;
     for member in members.iter().cycle().take(3 * connections) {

@@ -10,7 +10,7 @@ use tonic::Status;
 use tonic::transport::Channel;
 
 use crate::kit::grpc::{call_kv, unary};
-use crate::kit::{Member, dkv};
+use crate::kit::{Fault, Member, dkv};
 
 /// Each value is larger than a flush of the member's small cache.
 async fn put(channel: &Channel, key: u8) -> Result<PutResponse, Status> {
@@ -21,7 +21,7 @@ async fn put(channel: &Channel, key: u8) -> Result<PutResponse, Status> {
 async fn defragments_under_writes(engine: &str) {
     let mut command = dkv(&["serve", "--engine", engine, "--cache-bytes=1MiB"]);
     command.stderr(Stdio::null());
-    let mut member = Member::launch_in_memory(&mut command, "");
+    let mut member = Member::launch_in_memory(&mut command, "").ready();
     let channel = member.connect().await;
     put(&channel, 0).await.expect("the member takes writes");
     for round in 1..=6 {
@@ -31,7 +31,7 @@ async fn defragments_under_writes(engine: &str) {
             writers.spawn(async move {
                 for _ in 0..4 {
                     // A member whose disk lags may refuse a put.
-                    drop(put(&channel, key).await);
+                    drop(Fault::StalledDisk.tolerate(put(&channel, key).await));
                 }
             });
         }

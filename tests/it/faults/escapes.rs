@@ -24,16 +24,16 @@ fn names_paths_and_errors_are_escaped() {
     let flags = format!("--name '{TEXT}' --initial-advertise-peer-urls {}", free_address());
     for format in ["text", "json"] {
         let member = dkv.serve(format, &flags, &[("DKV_LOG_FORMAT", format)]);
-        dkv.retry(&member, "put k v");
-        assert_escaped(&dkv.retry(&member, "member list"));
-        let json = dkv.retry(&member, "member list --json");
-        assert_escaped(&json);
+        dkv.request(&member, "put k v");
+        assert_escaped(dkv.request(&member, "member list").as_bytes());
+        let json = dkv.request(&member, "member list --json");
+        assert_escaped(json.as_bytes());
         assert_eq!(
-            serde_json::from_slice::<Value>(&json).expect("the text is JSON")["members"][0]["name"],
+            serde_json::from_str::<Value>(&json).expect("the text is JSON")["members"][0]["name"],
             TEXT
         );
-        let added = dkv.retry(&member, &format!("member add b {} --learner", free_address()));
-        assert!(String::from_utf8_lossy(&added).contains(&format!("--initial-cluster '{ESCAPED}=")));
+        let added = dkv.request(&member, &format!("member add b {} --learner", free_address()));
+        assert!(added.contains(&format!("--initial-cluster '{ESCAPED}=")));
         assert_escaped(&dkv.run(&format!("member remove 'x{TEXT}' --endpoints {}", member.address)).stderr);
         let log = dkv.path(&format!("{format}.log"));
         assert_escaped(&eventually("a log line", || fs::read(&log).ok().filter(|log| !log.is_empty())));
@@ -46,8 +46,8 @@ fn names_paths_and_errors_are_escaped() {
 fn keys_and_values_are_exact_in_a_pipe_and_escaped_on_a_terminal() {
     let dkv = Dkv::new("escaped-values");
     let member = dkv.serve("a", &format!("--initial-advertise-peer-urls {}", free_address()), &[]);
-    dkv.retry(&member, &format!("put '{TEXT}' 'one\ntwo\u{7}'"));
-    assert_eq!(dkv.retry(&member, "get é --prefix"), format!("{TEXT}\none\ntwo\u{7}\n").as_bytes());
+    dkv.request(&member, &format!("put '{TEXT}' 'one\ntwo\u{7}'"));
+    assert_eq!(dkv.request(&member, "get é --prefix"), format!("{TEXT}\none\ntwo\u{7}\n"));
     if !has("script") {
         return;
     }

@@ -10,7 +10,7 @@ use dkv::api::messages::{
 use tokio::time::{sleep, timeout};
 use tonic::Code;
 
-use crate::kit::{Cluster, Member};
+use crate::kit::{Cluster, Member, move_leader};
 
 const PUT: &str = "/etcdserverpb.KV/Put";
 const RANGE: &str = "/etcdserverpb.KV/Range";
@@ -46,7 +46,7 @@ async fn a_member_without_a_quorum_answers_as_etcd_does() {
     let cluster = Cluster::new("etcd-no-quorum");
     let [a, b] = [0, 1].map(|member| cluster.start_member(member, &[0, 1]));
     a.put("key", "value");
-    a.retry(&["move-leader", "a"]);
+    move_leader("a", &[a.port(), b.port()]);
     a.put("key", "value");
     a.call::<RangeRequest, ()>(RANGE, requiring_leader(range(true))).await.expect("there is a leader");
     drop(b);

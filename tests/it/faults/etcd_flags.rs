@@ -19,8 +19,8 @@ use crate::kit::grpc::{ask, assert_refused};
 use crate::kit::programs::{has, program};
 use crate::kit::requests::{prefix, put, txn};
 use crate::kit::{
-    Member, Scratch, dkv, free_address, free_port, make_certificates, port_of, serve_command, succeed,
-    try_http,
+    Member, Scratch, await_cluster, await_ready, dkv, free_address, free_port, make_certificates, port_of,
+    serve_command, succeed, try_http,
 };
 
 fn flags_in(help: &str) -> Vec<&str> {
@@ -33,14 +33,10 @@ fn assert_stops(command: &mut Command, code: i32, expected: &str) {
     assert!(status.code() == Some(code) && log.contains(expected), "{command:?}: {status}: {log}");
 }
 
-/// Repeats a command while the cluster has no leader, and returns its output.
+/// The output of a command that must succeed.
 #[track_caller]
 fn answer(member: &Member, line: &str) -> String {
-    let arguments = Vec::from_iter(line.split(' '));
-    let (is_ok, output) =
-        (0..20).map(|_| member.run(&arguments)).find(|it| it.0).unwrap_or_else(|| member.run(&arguments));
-    assert!(is_ok, "{line}: {output}");
-    output
+    member.request(&Vec::from_iter(line.split(' ')))
 }
 
 #[test]
@@ -208,7 +204,9 @@ fn a_link_named_etcd_takes_the_spellings_of_etcd() {
     command.args(line.split(' ')).envs([("ETCD_ENABLE_PPROF", "1"), ("ETCD_ELECTION_TIMEOUT", "500\r")]);
     let mut member = Member::launch(&mut command, &clients);
     member.await_log("a: ready to serve client requests");
-    assert_eq!(answer(&member, "put k v"), "OK\n");
+    // The client port serves only gRPC, so the member is probed at the other one.
+    await_ready(http);
+    assert_eq!(member.try_request(&["put", "k", "v"]).as_deref(), Ok("OK\n"));
     let grpc = port_of(&clients);
     let codes = [replaced, grpc, http].map(|port| try_http(port, "GET /version", "", "").map(|it| it.status));
     assert_eq!(codes, [None, Some(404), Some(200)]);
@@ -261,8 +259,7 @@ async fn a_member_applies_what_another_accepted_under_raised_limits() {
             &clients,
         )
     });
-    // A lease shows that the cluster has feature level 2.
-    answer(&members[0], "lease grant 60");
+    await_cluster(&members);
     let connect = |member: &Member| Endpoint::from_shared(format!("http://{}", member.address));
     let [a, b] = members.each_ref().map(|member| connect(member).expect("the URL is valid").connect_lazy());
     let wide = |count| txn((0..count).map(|at| Request::Put(put(&format!("k{at}"), 1))));

@@ -18,7 +18,7 @@ use std::fs;
 
 use crate::kit::documents::read;
 use crate::kit::etcd_link::dkv_as_etcd;
-use crate::kit::{Member, SELDOM, Scratch, free_port, make_certificates, poll, run_in};
+use crate::kit::{Member, SELDOM, Scratch, free_port, make_certificates, poll, run_in, succeed_in};
 
 const PHRASES: [(&str, &str); 5] = [
     (
@@ -64,10 +64,10 @@ fn run_setup(setup: &str) {
         fs::write(directory.join(name), text).expect("there is space");
     }
     let clients = format!("127.0.0.1:{}", ports[0].1);
-    let mut put = format!("put key value --endpoints={clients}");
+    let mut connection = format!("--endpoints={clients}");
     if setup.contains("certs/") {
         make_certificates(scratch.path());
-        put += " --cacert=certs/ca.crt --cert=certs/client.crt --key=certs/client.key";
+        connection += " --cacert=certs/ca.crt --cert=certs/client.crt --key=certs/client.key";
     }
 
     let mut command = dkv_as_etcd(scratch.path());
@@ -75,10 +75,11 @@ fn run_setup(setup: &str) {
     let mut member = Member::spawn(&mut command, clients);
     let mut serves = false;
     poll(SELDOM, &setup, || {
-        serves = run_in(scratch.path(), &put).0 == Some(0);
+        serves = run_in(scratch.path(), &format!("get key {connection}")).0 == Some(0);
         serves || member.process.0.try_wait().expect("the process is a child").is_some()
     });
     if serves {
+        succeed_in(scratch.path(), &format!("put key value {connection}"));
         member.signal("-TERM");
     }
     let (_, log) = member.await_exit();

@@ -10,7 +10,8 @@ use std::thread;
 use crate::kit::etcd::etcd_version;
 use crate::kit::programs::{has, program};
 use crate::kit::{
-    DKV, Dkv, Guard, Member, Up, dkv, eventually, free_address, get, parse, port_of, printed, run,
+    DKV, Dkv, Guard, Member, Up, await_cluster, dkv, eventually, free_address, get, parse, port_of, printed,
+    run,
 };
 
 fn peer_tls(directory: &str, name: &str, trusted: &str) -> String {
@@ -72,7 +73,8 @@ fn a_member_that_its_peers_cannot_reach_is_told_so() {
     let cluster = format!("--initial-cluster a={seed},b={},c={wrong_for_founder}", free_address());
     let a = dkv.serve("a", &cluster, &[]);
     let _b = dkv.serve("b", &cluster, &[]);
-    dkv.retry(&a, "config set open-join on");
+    await_cluster([&a]);
+    dkv.request(&a, "config set open-join on");
 
     let replace = format!("--replace --join {seed} --initial-advertise-peer-urls {wrong_for_joiner}");
     for (directory, flags, address) in
@@ -119,8 +121,8 @@ fn the_commands_that_restore_and_recover_print_start_the_member() {
     let dkv = Dkv::new("first-day-printed");
     let peer = free_address();
     let old = dkv.serve("a", &format!("--initial-cluster a={peer}"), &[]);
-    dkv.retry(&old, "put key value");
-    dkv.retry(&old, "snapshot save saved");
+    dkv.request(&old, "put key value");
+    dkv.request(&old, "snapshot save saved");
     dkv.await_log("a", &format!("at feature level {}", dkv::machine::Level::LATEST));
     assert!(!dkv.log("a").contains("roll back"), "a new cluster has no earlier release");
     drop(old);
@@ -135,7 +137,7 @@ fn the_commands_that_restore_and_recover_print_start_the_member() {
         assert!(serve.contains("--name a "), "{advice}");
         let clients = free_address();
         let member = Member::launch(dkv.command(serve).env("DKV_LISTEN_CLIENT_URLS", &clients), &clients);
-        assert_eq!(dkv.retry(&member, "get key"), b"key\nvalue\n");
+        assert_eq!(dkv.request(&member, "get key"), "key\nvalue\n");
     }
     let advice = printed(&dkv.run(&format!("{restore} --initial-cluster a=https://{peer}")));
     assert!(advice.contains("needs its certificates") && !advice.contains("dkv serve"), "{advice}");
@@ -145,8 +147,8 @@ fn the_commands_that_restore_and_recover_print_start_the_member() {
 fn a_member_that_was_restored_differently_is_told_so() {
     let dkv = Dkv::new("first-day-mismatch");
     let old = dkv.serve("old", &format!("--initial-cluster old={}", free_address()), &[]);
-    dkv.retry(&old, "put key value");
-    dkv.retry(&old, "snapshot save saved");
+    dkv.request(&old, "put key value");
+    dkv.request(&old, "snapshot save saved");
     let cluster =
         format!("--initial-cluster a={},b={} --initial-cluster-token new", free_address(), free_address());
     let _members = [("a", ""), ("b", "--bump-revision 9")].map(|(name, bump)| {

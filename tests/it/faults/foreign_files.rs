@@ -88,7 +88,7 @@ fn restarts_snapshots_and_recovery_keep_other_files() {
     left.retain(|name| !SIMILAR.contains(&name.as_str()) && !name.starts_with("snapshot-"));
     assert_eq!(Vec::from_iter(left), ["before-recovery", "lock", "log-00000000000000000001", "member"]);
     let member = Member::alone(&old, &[]);
-    assert!((0..50).any(|_| member.run(&["get", "key"]) == (true, "key\nlater\n".to_owned())));
+    assert_eq!(member.request(&["get", "key"]), "key\nlater\n");
 }
 
 #[test]

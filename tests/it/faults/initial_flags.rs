@@ -34,7 +34,7 @@ fn a_founder_and_a_joined_member_keep_their_addresses() {
     let scratch = Scratch::new("initial-flags");
     let [one, two, stale] = [(); 3].map(|()| free_address());
     let founder = start(&scratch, "one", &format!("--initial-cluster=one={one}"));
-    founder.retry(&["member", "add", "two", &two]);
+    founder.request(&["member", "add", "two", &two]);
     let joining = format!("--initial-cluster=one={one},two={two} --initial-cluster-state=existing");
     assert_listed(&start(&scratch, "two", &joining), "two", &two);
     drop(founder);
@@ -81,7 +81,7 @@ fn a_cluster_is_reset_repeatedly_under_new_names() {
     for (name, has_others) in [("first", true), ("second", true), ("third", false)] {
         let other = free_address();
         if has_others {
-            member.retry(&["member", "add", "other", &other]);
+            member.request(&["member", "add", "other", &other]);
         }
         drop(member);
         let flags = format!("--name={name} --initial-cluster={name}={peers}");
@@ -100,7 +100,7 @@ fn a_refused_join_leaves_the_directory_empty() {
     let scratch = Scratch::new("refused-join");
     let [one, two] = [(); 2].map(|()| free_address());
     let founder = start(&scratch, "one", &format!("--initial-cluster=one={one}"));
-    founder.retry(&["member", "add", "two", &two]);
+    founder.request(&["member", "add", "two", &two]);
     let cluster = format!("--initial-cluster=one={one},two={two}");
     let flags = ["--name=two", &cluster, "--initial-cluster-state=existing", "--initial-cluster-token=other"];
     assert!(Member::try_start(&scratch.join("two"), free_port(), &flags).is_err());
@@ -130,7 +130,7 @@ fn a_start_without_flags_after_an_interrupted_join_bootstraps_no_cluster() {
     assert!(format!("{exit:?}").contains("began to join a cluster"), "{exit:?}");
 
     let founder = start(&scratch, "one", &format!("--initial-cluster=one={one}"));
-    founder.retry(&["member", "add", "two", &two]);
+    founder.request(&["member", "add", "two", &two]);
     Member::launch(&mut command(&joins), &clients).put("joined", "at last");
     assert!(!scratch.join("two/.joining").exists());
 }

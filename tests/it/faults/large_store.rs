@@ -32,7 +32,7 @@ fn key(at: usize) -> String {
 async fn filled(level: &str) -> (Member, Channel) {
     let mut serve = dkv(&["serve", "--max-level", level]);
     serve.args(ENGINE).stderr(Stdio::null());
-    let member = Member::launch_in_memory(&mut serve, "");
+    let member = Member::launch_in_memory(&mut serve, "").ready();
     let channel = member.connect().await;
     ask(&channel, "Lease/LeaseGrant", &LeaseGrantRequest { ttl: 3600, id: 7 })
         .await

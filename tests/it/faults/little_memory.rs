@@ -1,12 +1,11 @@
 //! A member's budgets follow from its memory limit, and the smallest member's limits hold for the whole cluster.
 
 use dkv::api::messages::DeleteRangeRequest;
-use tonic::transport::Channel;
-use tonic::{Code, Status};
+use tonic::Code;
 
 use crate::kit::grpc::{ask, assert_refused};
 use crate::kit::requests::{fill, put};
-use crate::kit::{Cluster, Member, Scratch, eventually, eventually_async};
+use crate::kit::{Cluster, Fault, Member, Scratch, await_cluster, despite_async, eventually};
 
 /// Three members on disk, of which the last has these flags instead.
 fn with_small_member(name: &str, flags: &[&str]) -> (Cluster, [Member; 3]) {
@@ -15,7 +14,7 @@ fn with_small_member(name: &str, flags: &[&str]) -> (Cluster, [Member; 3]) {
         let flags = if at == 2 { flags } else { &["--engine=disk", "--memory-limit=16GiB"] };
         cluster.try_start_member(at, &[0, 1, 2], flags).expect("the member starts")
     });
-    eventually("the latest level", || members.iter().all(|member| member.metric("dkv_feature_level") == 4));
+    await_cluster(&members);
     (cluster, members)
 }
 
@@ -67,7 +66,8 @@ async fn the_smallest_quota_stops_puts_at_every_member() {
     let refusal = loop {
         match ask(&channel, "KV/Put", &put(&format!("k/{accepted}"), 100_000)).await {
             Err(refusal) if refusal.code() == Code::ResourceExhausted => break refusal,
-            outcome => accepted += usize::from(outcome.is_ok()),
+            Err(status) => panic!("{status}"),
+            Ok(_) => accepted += 1,
         }
         assert!(accepted <= 42, "the larger member accepts more than the smaller one holds");
     };
@@ -84,25 +84,10 @@ async fn the_smallest_quota_stops_puts_at_every_member() {
         large.doctor()
     );
 
-    large.retry(&["del", "k/", "--prefix"]);
-    eventually_async("a put", async || ask(&channel, "KV/Put", &put("k", 1)).await.is_ok()).await;
-}
-
-/// Repeats a delete until it succeeds or is refused for good. On a busy machine, an unoptimised member can take
-/// longer than the request timeout for a large one.
-async fn delete_until_answered(channel: &Channel, delete: &DeleteRangeRequest) -> Result<usize, Status> {
-    eventually_async("the outcome of the delete", async || {
-        match ask(channel, "KV/DeleteRange", delete).await {
-            Err(status) if is_transient(&status) => Err(status.to_string()),
-            outcome => Ok(outcome),
-        }
-    })
-    .await
-}
-
-/// A member that has stalled on a large delete holds back new writes.
-fn is_transient(status: &Status) -> bool {
-    status.code() == Code::Unavailable || status.message().contains("too many requests")
+    large.await_ready();
+    large.request(&["del", "k/", "--prefix"]);
+    // The quota frees the space of the deleted keys with the next compaction.
+    despite_async(Fault::FullDisk, async || ask(&channel, "KV/Put", &put("k", 1)).await).await;
 }
 
 #[tokio::test]
@@ -117,12 +102,10 @@ async fn a_delete_that_the_smallest_member_cannot_hold_is_refused() {
         range_end: end.into(),
         ..DeleteRangeRequest::default()
     };
-    let outcome = delete_until_answered(&channel, &delete("k/", "k0")).await;
+    let outcome = ask(&channel, "KV/DeleteRange", &delete("k/", "k0")).await;
     assert_refused(outcome, Code::ResourceExhausted, "more than 16384 keys");
 
-    delete_until_answered(&channel, &delete("k/a/", "k/a0")).await.expect("the delete is within the limit");
-    // The small member may still be applying the delete.
-    let count = ["get", "k/", "--prefix", "--count-only"];
-    small.retry(&count);
-    assert_eq!(small.prints(&count), "1\n");
+    ask(&channel, "KV/DeleteRange", &delete("k/a/", "k/a0")).await.expect("the delete is within the limit");
+    // The read waits until the small member has applied the delete.
+    assert_eq!(small.request(&["get", "k/", "--prefix", "--count-only"]), "1\n");
 }

@@ -13,9 +13,9 @@ use tokio::time::sleep;
 use tonic::{Code, Status};
 
 use crate::kit::connection::{Connection, assert_reset};
-use crate::kit::gateway::{PASSWORD, call, change, denies, enable, key, login, stream};
+use crate::kit::gateway::{PASSWORD, change, denies, enable, key, login, request, stream};
 use crate::kit::grpc::{begin, drain, http_request};
-use crate::kit::{Cluster, Guard, eventually, single_member};
+use crate::kit::{Cluster, Guard, await_cluster, single_member};
 
 const LOGIN: &str = "/etcdserverpb.Auth/Authenticate";
 
@@ -46,8 +46,7 @@ async fn a_watch_outlasts_the_start_of_a_cluster() {
     assert_retried(login);
 
     let _b = cluster.start_member(1, &[0, 1, 2]);
-    lenient.put("a", "").await;
-    a.await_metric("dkv_feature_level", |level| level >= 2).await;
+    await_cluster([&a]);
     assert!(watch(&lenient).await.expect("the cluster has a quorum").created);
 }
 
@@ -121,14 +120,14 @@ fn a_revoked_token_ends_only_the_stream(name: &str, flags: &str) {
         let created = watch.next().expect("there is an answer");
         (created["result"]["created"] == true && created["result"]["canceled"].is_null()).then_some(watch)
     };
-    let mut anonymous = eventually("a watch", || open(""));
+    let mut anonymous = open("").expect("authentication is off");
     let command = format!("watch a --rev 1 --user app:{PASSWORD} {}", cluster.endpoints());
     let follower = cluster.dkv.command(&command).stdout(Stdio::piped()).stderr(Stdio::null()).spawn();
     let mut follower = Guard(follower.expect("dkv starts"));
     let lines = BufReader::new(follower.0.stdout.take().expect("the output is piped")).lines();
     let mut puts = lines.map_while(Result::ok).filter(|line| line == "PUT");
     let mut put = |token: &str| {
-        eventually("a put", || call(member, token, "kv/put", &key("a")).ok());
+        request(member, token, "kv/put", &key("a"));
         assert!(puts.next().is_some(), "dkv watch has ended");
     };
     put("");

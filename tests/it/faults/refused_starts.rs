@@ -35,7 +35,8 @@ fn the_true_directory_works_after_a_copy_was_refused_late() {
     fs::remove_dir_all(&directory).expect("the directory exists");
     fs::rename(&kept, &directory).expect("the directory exists");
     let c = starts(2);
-    assert!((0..50).any(|_| c.run(&["get", "key"]) == (true, "key\nfourth\n".to_owned())));
+    assert_eq!(c.request(&["get", "key"]), "key\nfourth\n");
     drop(a);
+    c.await_ready();
     c.put("key", "with b alone");
 }

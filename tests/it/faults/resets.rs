@@ -10,7 +10,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, copy};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::simulated::Servers;
-use crate::kit::{Dkv, eventually, free_port, initial_cluster};
+use crate::kit::{Dkv, await_cluster, free_port, initial_cluster, move_leader};
 
 const LEADER: NodeId = NodeId(1);
 const FOLLOWER: NodeId = NodeId(2);
@@ -75,12 +75,11 @@ async fn a_write_whose_forward_is_lost_with_its_connection_succeeds() {
         let flags = initial_cluster(&[("a", proxy), ("b", b)]);
         let leader = dkv.serve("a", &format!("{flags} --listen-peer-urls 127.0.0.1:{a}"), &[]);
         let follower = dkv.serve("b", &flags, &[]);
-        eventually("a write across a broken connection", || {
-            dkv.retry(&leader, "move-leader a");
-            is_armed.store(true, Ordering::SeqCst);
-            let put = dkv.run(&format!("put key {MARKER} --endpoints {}", follower.address));
-            (put.status.success() && !is_armed.load(Ordering::SeqCst)).then_some(())
-        });
+        await_cluster([&leader, &follower]);
+        move_leader("a", &[leader.port(), follower.port()]);
+        is_armed.store(true, Ordering::SeqCst);
+        dkv.request(&follower, &format!("put key {MARKER}"));
+        assert!(!is_armed.load(Ordering::SeqCst), "the connection was not broken");
     });
     test.await.expect("the write succeeds");
 }

@@ -74,7 +74,7 @@ fn a_bumped_revision_is_where_the_new_cluster_continues() {
         let directory = scratch.join(name);
         assert_eq!(cluster_and_revision(&directory).1, 1_000_000_002);
         let member = Member::alone(&directory, &[]);
-        assert!((0..50).any(|_| member.run(&["get", "key"]) == (true, "key\nsaved\n".to_owned())));
+        assert_eq!(member.request(&["get", "key"]), "key\nsaved\n");
         assert_eq!(member.run(&["put", "key", "later"]), (true, "OK\n".to_owned()));
         drop(member);
         assert_eq!(cluster_and_revision(&directory).1, 1_000_000_003);

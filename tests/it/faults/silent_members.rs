@@ -8,7 +8,7 @@ use dkv::api::messages::{AlarmMember, AlarmRequest, AlarmResponse, AlarmType};
 use serde_json::Value;
 use tonic::Status;
 
-use crate::kit::{Cluster, Member, dkv, eventually, succeed};
+use crate::kit::{Cluster, Member, dkv, eventually, move_leader, succeed};
 
 async fn alarms(member: &Member) -> Result<Vec<AlarmMember>, Status> {
     let response = member.call("/etcdserverpb.Maintenance/Alarm", AlarmRequest::default()).await;
@@ -72,7 +72,7 @@ async fn the_alarm_list_leaves_out_a_peer_that_is_paused_or_replaced_by_another_
 #[test]
 fn the_member_list_marks_members_that_do_not_answer() {
     let cluster = Cluster::new("silent-list");
-    let [a, _b, c] = [0, 1, 2].map(|member| cluster.start_member(member, &[0, 1, 2]));
+    let [a, b, c] = [0, 1, 2].map(|member| cluster.start_member(member, &[0, 1, 2]));
     let lists = |expected: [bool; 3]| {
         (0..20).any(|_| {
             let list: Value =
@@ -82,7 +82,7 @@ fn the_member_list_marks_members_that_do_not_answer() {
     };
     c.put("key", "value");
     assert!(lists([true; 3]));
-    a.retry(&["move-leader", "a"]);
+    move_leader("a", &[a.port(), b.port(), c.port()]);
     c.signal("-STOP");
     assert!(lists([true, true, false]), "a paused member still accepts connections");
     drop(c);

@@ -28,9 +28,9 @@ fn purged_majority(cluster: &Cluster) -> [Member; 2] {
     let members = [0, 1].map(|member| cluster.start_member(member, &ALL));
     (0..7).for_each(|round| members[0].put_large(&format!("key {}", round % 3)));
     // A member keeps as many bytes of log as its snapshot has, so the snapshot must not have the overwritten values.
-    members[0].retry(&["compact", "8"]);
+    members[0].request(&["compact", "8"]);
     for member in &members {
-        member.retry(&["get", "caught up"]);
+        member.request(&["get", "caught up"]);
         let output = defragment(member);
         assert!(output.status.success(), "{output:?}");
     }

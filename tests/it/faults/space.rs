@@ -48,13 +48,13 @@ fn the_disk_follows(name: &str, flags: &[&str], after_delete: fn(&Member)) {
     (0..PUTS).for_each(|number| member.put_large(&format!("large/{number}")));
     member.put_large("kept");
     assert!(disk_bytes(&directory) > SMALL_BYTES);
-    poll(SELDOM, "the keys are deleted", || member.succeeds(&["del", "large/", "--prefix"]));
+    member.request(&["del", "large/", "--prefix"]);
     after_delete(&member);
     poll(SELDOM, "the space is free", || disk_bytes(&directory) < SMALL_BYTES);
 
     drop(member);
     let member = start();
-    poll(SELDOM, "the other key survives a restart", || member.prints(&["get", "kept"]).len() > 1_000_000);
+    assert!(member.request(&["get", "kept"]).len() > 1_000_000, "the other key survives a restart");
 }
 
 /// The store is compacted so often that it never shrinks by much, so only the request frees the log.

@@ -22,8 +22,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::sleep;
 
-use crate::kit::eventually_async;
+use crate::kit::Fault::{FullDisk, StalledDisk};
 use crate::kit::in_process::settings;
+use crate::kit::{despite_async, eventually_async};
 
 /// What happens to writes to files whose names begin with a prefix.
 #[derive(Clone, Copy, PartialEq)]
@@ -146,6 +147,10 @@ impl Member {
         status.leader == Some(status.id)
     }
 
+    async fn await_leader(&self) {
+        eventually_async("a leader", async || self.client.read().await.is_ok()).await;
+    }
+
     async fn put(&self) -> Result<(), Failure> {
         self.client.propose(&Command::new(Op::Put(Put::new("key", "v".repeat(500).as_str())))).await.map(drop)
     }
@@ -170,7 +175,7 @@ async fn cluster() -> [Member; 3] {
         Member::start(1, hub.clone()).await,
         Member::start(2, hub).await,
     ];
-    eventually_async("a first write", async || members[0].put().await.is_ok()).await;
+    members[0].await_leader().await;
     members.sort_by_key(|member| !member.leads());
     members
 }
@@ -183,23 +188,19 @@ async fn a_leader_with_a_stalled_thread_resigns_and_fails_its_probes_until_it_re
         stalled.switch.set(Some(Fault::Hang(files)));
         let message = format!("the {thread} thread has made no progress");
         eventually_async(&message, async || {
-            other.put().await.ok();
+            drop(StalledDisk.tolerate(other.put().await));
             stalled.get("/livez").await.contains(&message)
         })
         .await;
-        eventually_async("a write under a new leader", async || {
-            !stalled.leads() && other.put().await.is_ok()
-        })
-        .await;
+        eventually_async("a new leader", async || !stalled.leads()).await;
+        despite_async(StalledDisk, async || other.put().await).await;
         for probe in ["/livez", "/readyz", "/health"] {
             assert!(stalled.get(probe).await.starts_with("HTTP/1.0 503"), "{probe}");
         }
         assert!(stalled.log.lock().expect("the lock is not poisoned").contains(&message));
         stalled.switch.set(None);
-        eventually_async("recovery", async || {
-            stalled.get("/livez").await.ends_with("ok\n") && stalled.put().await.is_ok()
-        })
-        .await;
+        eventually_async("recovery", async || stalled.get("/livez").await.ends_with("ok\n")).await;
+        despite_async(StalledDisk, async || stalled.put().await).await;
     }
 }
 
@@ -211,7 +212,7 @@ async fn members_on_slow_disks_serve_and_name_the_cause() {
     members.iter().for_each(|member| member.switch.set(Some(Fault::SlowSyncs(Duration::from_millis(1200)))));
     for member in members {
         eventually_async("the warning", async || {
-            members[0].put().await.ok();
+            drop(StalledDisk.tolerate(members[0].put().await));
             member
                 .log
                 .lock()
@@ -221,7 +222,7 @@ async fn members_on_slow_disks_serve_and_name_the_cause() {
         .await;
         assert!(member.get("/metrics").await.contains("\ndkv_slow_disk 1\n"));
     }
-    eventually_async("a write", async || members[0].put().await.is_ok()).await;
+    despite_async(StalledDisk, async || members[0].put().await).await;
 }
 
 /// The addresses and transports of three members. Only TCP admits peers and saves their log positions.
@@ -243,12 +244,12 @@ async fn writes_to_other_files_do_not_hide_a_hung_log() {
     let (addresses, mut transports) = tcp().await;
     let mut start = |id| Member::start_at(id, &addresses, transports.remove(0));
     let mut members: [Member; 3] = tokio::join!(start(0), start(1), start(2)).into();
-    eventually_async("a first write", async || members[0].put().await.is_ok()).await;
+    members[0].await_leader().await;
     members.sort_by_key(|member| !member.leads());
     let [hung, other, _] = &members;
     hung.switch.set(Some(Fault::HangExcept("told")));
     let is_reported = async || {
-        other.put().await.ok();
+        drop(StalledDisk.tolerate(other.put().await));
         let log = hung.log.lock().expect("the lock is not poisoned");
         log.rfind("the log thread has made no progress")
             > log.rfind("the log thread is making progress again")
@@ -270,41 +271,39 @@ async fn an_idle_member_notices_a_hung_disk_when_a_peer_starts() {
     let (addresses, mut transports) = tcp().await;
     let mut start = |id| Member::start_at(id, &addresses, transports.remove(0));
     let (hung, other) = tokio::join!(start(0), start(1));
-    eventually_async("a first write", async || other.put().await.is_ok()).await;
+    other.await_leader().await;
     hung.switch.set(Some(Fault::Hang("member")));
     let late = start(2).await;
     eventually_async("a failed probe", async || hung.get("/livez").await.contains("has made no progress"))
         .await;
-    eventually_async("a write at the new member", async || late.put().await.is_ok()).await;
+    despite_async(StalledDisk, async || late.put().await).await;
     hung.switch.set(None);
 }
 
 #[tokio::test]
 #[ignore = "slow"]
 async fn a_healthy_voter_cannot_be_removed_while_another_cannot_append() {
-    for fault in [Fault::Hang(""), Fault::Full("spare")] {
+    for (fault, injected) in [(Fault::Hang(""), StalledDisk), (Fault::Full("spare"), FullDisk)] {
         let [leader, healthy, faulty] = &cluster().await;
         faulty.switch.set(Some(fault));
         eventually_async("the fault shows", async || {
-            leader.put().await.is_ok() && faulty.get("/health").await.starts_with("HTTP/1.0 503")
+            injected.tolerate(leader.put().await).is_ok()
+                && faulty.get("/health").await.starts_with("HTTP/1.0 503")
         })
         .await;
         // The leader hears of a full disk with the next heartbeat.
         sleep(Duration::from_secs(1)).await;
         let remove =
-            async |member: &Member| leader.client.remove_member(member.client.raft_status().id).await;
-        let mut outcome = Ok(());
-        eventually_async("a decision", async || {
-            outcome = remove(healthy).await;
-            !matches!(outcome, Err(MembershipError::Failed(_)))
-        })
-        .await;
-        assert_eq!(outcome, Err(MembershipError::TooFewStarted));
-        eventually_async("the faulty voter is removed", async || {
-            matches!(remove(faulty).await, Ok(()) | Err(MembershipError::NotFound))
-        })
-        .await;
-        eventually_async("a write", async || leader.put().await.is_ok()).await;
+            async |member: &Member| match leader.client.remove_member(member.client.raft_status().id).await {
+                Err(MembershipError::Failed(failure)) => Err(failure),
+                decision => Ok(decision),
+            };
+        let decision = despite_async(injected, async || remove(healthy).await).await;
+        assert_eq!(decision, Err(MembershipError::TooFewStarted));
+        // An attempt that has timed out may have removed the voter.
+        let decision = despite_async(injected, async || remove(faulty).await).await;
+        assert!(matches!(decision, Ok(()) | Err(MembershipError::NotFound)), "{decision:?}");
+        despite_async(injected, async || leader.put().await).await;
         faulty.switch.set(None);
     }
 }
@@ -313,9 +312,13 @@ async fn a_healthy_voter_cannot_be_removed_while_another_cannot_append() {
 async fn writes_are_refused_while_most_disks_are_full() {
     let members = &cluster().await;
     members[1..].iter().for_each(|member| member.switch.set(Some(Fault::Full("spare"))));
-    let refused = Err(Failure::Refused(Refusal::NoRoom));
-    eventually_async("a refusal", async || members[0].put().await == refused).await;
+    eventually_async("a refusal", async || {
+        let outcome = members[0].put().await;
+        drop(FullDisk.tolerate(outcome));
+        outcome == Err(Failure::Refused(Refusal::NoRoom))
+    })
+    .await;
     assert!(members[0].client.has_space());
     members[1].switch.set(None);
-    eventually_async("a write with two free disks", async || members[0].put().await.is_ok()).await;
+    despite_async(FullDisk, async || members[0].put().await).await;
 }

@@ -3,7 +3,7 @@
 use std::io::{Read, Write};
 use std::net::TcpListener;
 
-use crate::kit::{Cluster, Member};
+use crate::kit::{Cluster, Member, move_leader};
 
 fn start_all(cluster: &Cluster, value: &str) -> [Member; 3] {
     let members = [0, 1, 2].map(|member| cluster.start_member(member, &[0, 1, 2]));
@@ -18,7 +18,7 @@ fn a_recycled_address_stops_no_member_of_either_cluster() {
     let mut second = Cluster::new("crossed-second");
     let [mut a, b, c] = start_all(&first, "first");
     let [_other_a, _other_b, other_c] = start_all(&second, "second");
-    a.retry(&["move-leader", "a"]);
+    move_leader("a", &[a.port(), b.port(), c.port()]);
     c.stop();
     other_c.stop();
     second.ports[2].peer = first.ports[2].peer;
@@ -28,7 +28,8 @@ fn a_recycled_address_stops_no_member_of_either_cluster() {
     b.stop();
     let b = first.start_member(1, &[0, 1, 2]);
     for (member, owner) in [(&a, "first"), (&b, "first"), (&other_c, "second")] {
-        assert!((0..50).any(|_| member.run(&["get", "owner"]) == (true, format!("owner\n{owner}\n"))));
+        member.await_ready();
+        assert_eq!(member.request(&["get", "owner"]), format!("owner\n{owner}\n"));
     }
 }
 

@@ -28,7 +28,7 @@ fn sleeps(member: &Member, prefix: &str) -> Vec<u64> {
 async fn a_write_on_one_worker_is_visible_on_every_other() {
     let mut command = dkv(&["serve", &format!("--threads={WORKERS}")]);
     command.stderr(Stdio::null());
-    let member = Member::launch_in_memory(&mut command, "");
+    let member = Member::launch_in_memory(&mut command, "").ready();
     let mut channels = Vec::new();
     let mut clients = JoinSet::new();
     for _ in 0..2 * WORKERS {

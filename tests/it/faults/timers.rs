@@ -72,7 +72,7 @@ fn a_member_that_is_killed_again_and_again_compacts_and_advances_the_lease_clock
     let member = dkv.serve("a", &flags, &[]);
     let begun = Instant::now();
     for line in ["put key old", "put key new", "lease grant 600"] {
-        dkv.retry(&member, line);
+        dkv.request(&member, line);
     }
     drop(member);
     eventually("a compaction and a tick", || {

@@ -8,7 +8,10 @@ use std::thread;
 
 use serde_json::Value;
 
-use super::{Dkv, Guard, Member, Scratch, TIMEOUT, free_address, free_port, parse};
+use super::{
+    Dkv, Fault, Guard, Member, Scratch, TIMEOUT, await_cluster, await_ready, despite, dkv, free_address,
+    free_port, parse, run,
+};
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 
@@ -19,6 +22,13 @@ pub(crate) const LONG_ELECTION: [&str; 2] = ["--election-timeout", "30000"];
 pub(crate) fn initial_cluster(members: &[(&str, u16)]) -> String {
     let members: Vec<_> = members.iter().map(|(name, port)| format!("{name}=127.0.0.1:{port}")).collect();
     format!("--initial-cluster {}", members.join(","))
+}
+
+/// Transfers the leadership to the member `name`, and waits until the members on these client ports follow it.
+pub(crate) fn move_leader(name: &str, ports: &[u16]) {
+    let endpoints = Vec::from_iter(ports.iter().map(|port| format!("127.0.0.1:{port}"))).join(",");
+    despite(Fault::Transfer, || run(&mut dkv(&["move-leader", name, "--endpoints", &endpoints])));
+    ports.iter().copied().for_each(await_ready);
 }
 
 /// The ports of one member.
@@ -95,25 +105,26 @@ impl Cluster {
     }
 }
 
-/// Starts a cluster of one member. The member must be dropped first.
+/// Starts a cluster of one member, and waits until it is ready. The member must be dropped first.
 pub(crate) fn single_member(name: &str, flags: &[&str]) -> (Cluster, Member) {
     let cluster = Cluster::new(name);
     let ports = cluster.ports[0];
     let peers = format!("a=127.0.0.1:{}", ports.peer);
     let flags = [&["--name", "a", "--initial-cluster", &peers], flags].concat();
-    let member = Member::start(&cluster.directory(0), ports.client, &flags);
+    let member = Member::start(&cluster.directory(0), ports.client, &flags).ready();
     (cluster, member)
 }
 
 // A cluster that keeps its members.
 impl Cluster {
-    /// Starts `size` members with these flags, and waits until the first one leads.
+    /// Starts `size` members with these flags, and waits until all are ready and the first one leads.
     pub(crate) fn start(name: &str, size: usize, flags: &str) -> Cluster {
         let mut cluster = Cluster::with(Dkv::new(name));
         let peers = Vec::from_iter((0..size).map(|at| (NAMES[at], cluster.ports[at].peer)));
         cluster.flags = format!("{} {flags}", initial_cluster(&peers));
         cluster.members = (0..size).map(|at| Some(cluster.serve(at))).collect();
-        cluster.dkv.retry(cluster.member(0), "move-leader a");
+        await_cluster(cluster.members.iter().flatten());
+        move_leader("a", &Vec::from_iter(cluster.members.iter().flatten().map(Member::port)));
         cluster
     }
 
@@ -132,12 +143,14 @@ impl Cluster {
         format!("--endpoints {}", addresses.join(","))
     }
 
-    /// The output of a command at one member, once it succeeds.
+    /// The output of one [request](Dkv::request) to a member.
+    #[track_caller]
     pub(crate) fn text(&self, at: usize, line: &str) -> String {
-        String::from_utf8(self.dkv.retry(self.member(at), line)).expect("the output is text")
+        self.dkv.request(self.member(at), line)
     }
 
     /// Like [`Cluster::text`], with `--json`.
+    #[track_caller]
     pub(crate) fn json(&self, at: usize, line: &str) -> Value {
         parse(&self.text(at, &format!("{line} --json")))
     }

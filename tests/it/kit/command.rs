@@ -179,14 +179,19 @@ impl Dkv {
         output.stdout
     }
 
-    /// Repeats a client command until it succeeds, for example while the cluster elects a leader.
+    /// Runs a client command once at this member. Returns its standard output, or all that it printed if it fails.
+    pub(crate) fn try_request(&self, member: &Member, line: &str) -> Result<String, String> {
+        run(&mut self.command(&format!("{line} --endpoints {}", member.address)))
+    }
+
+    /// Like [`Dkv::try_request`], for a command that must succeed. The first request waits for a ready member.
     #[track_caller]
-    pub(crate) fn retry(&self, member: &Member, line: &str) -> Vec<u8> {
-        let line = format!("{line} --endpoints {}", member.address);
-        eventually(&line, || {
-            let output = self.run(&line);
-            if output.status.success() { Ok(output.stdout) } else { Err(printed(&output)) }
-        })
+    pub(crate) fn request(&self, member: &Member, line: &str) -> String {
+        member.await_start();
+        match self.try_request(member, line) {
+            Ok(output) => output,
+            Err(error) => panic!("dkv {line:.200} at {}: {error}", member.address),
+        }
     }
 
     /// Starts the member `name` on the directory of that name, and waits until it serves clients.

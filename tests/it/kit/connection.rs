@@ -1,7 +1,6 @@
 //! A gRPC client for the tests of watches and locks. It sends and reads only when a test says so.
 
 use std::future::poll_fn;
-use std::time::Duration;
 
 use dkv::api::messages::{PutRequest, PutResponse};
 use dkv::api::proto::watch_request::RequestUnion;
@@ -9,12 +8,12 @@ use dkv::api::proto::{WatchCreateRequest, WatchRequest, WatchResponse};
 use http_body_util::channel;
 use prost::Message;
 use prost::bytes::Bytes;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::timeout;
 use tonic::body::Body;
 use tonic::client::GrpcService;
 use tonic::codec::Codec;
 use tonic::transport::Channel;
-use tonic::{Code, Status, Streaming};
+use tonic::{Status, Streaming};
 use tonic_prost::ProstCodec;
 
 use super::{Member, TIMEOUT};
@@ -84,19 +83,12 @@ impl Connection {
         self.begin(method, request).await.reply().await
     }
 
-    /// Writes a key, with retries while there is no leader, and returns the revision.
+    /// Writes a key with one request, which must succeed. Returns the revision.
     pub(crate) async fn put(&self, key: &str, value: impl Into<Vec<u8>>) -> i64 {
         let request = PutRequest { key: key.into(), value: value.into(), ..PutRequest::default() };
-        let deadline = Instant::now() + TIMEOUT;
-        loop {
-            match self.call::<PutResponse>("/etcdserverpb.KV/Put", request.clone()).await {
-                Ok(response) => return response.header.expect("the response has a header").revision,
-                Err(status) => {
-                    assert!(status.code() == Code::Unavailable && Instant::now() < deadline, "{status}")
-                }
-            }
-            sleep(Duration::from_millis(50)).await;
-        }
+        let outcome = self.call::<PutResponse>("/etcdserverpb.KV/Put", request).await;
+        let response = outcome.unwrap_or_else(|status| panic!("the put of {key}: {status}"));
+        response.header.expect("the response has a header").revision
     }
 
     pub(crate) async fn watch(&self) -> Call<WatchResponse> {

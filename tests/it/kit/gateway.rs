@@ -3,7 +3,7 @@
 use base64::prelude::*;
 use serde_json::{Value, json};
 
-use super::{Member, eventually, http};
+use super::{Member, http};
 
 /// The password of all users.
 pub(crate) const PASSWORD: &str = "correct-horse";
@@ -26,26 +26,27 @@ pub(crate) fn call(member: &Member, token: &str, path: &str, body: &Value) -> Re
     reply["message"].as_str().map(str::to_owned).map_or(Ok(reply), Err)
 }
 
-/// Makes a change as root. An attempt that timed out may have taken effect.
+/// Like [`call`], for a call that must succeed. The first request waits for a ready member.
+#[track_caller]
+pub(crate) fn request(member: &Member, token: &str, path: &str, body: &Value) -> Value {
+    member.await_start();
+    match call(member, token, path, body) {
+        Ok(reply) => reply,
+        Err(error) => panic!("{path}: {error}"),
+    }
+}
+
+/// Makes a change as root.
+#[track_caller]
 pub(crate) fn change(member: &Member, token: &str, path: &str, body: Value) {
-    eventually(path, || match call(member, token, &format!("auth/{path}"), &body) {
-        Err(error)
-            if !["already exists", "not granted", "user name is empty"]
-                .iter()
-                .any(|done| error.contains(done)) =>
-        {
-            None
-        }
-        _ => Some(()),
-    });
+    request(member, token, &format!("auth/{path}"), &body);
 }
 
 /// Logs a user in, and returns the token.
+#[track_caller]
 pub(crate) fn login(member: &Member, name: &str) -> String {
-    let body = json!({ "name": name, "password": PASSWORD });
-    eventually("a login", || {
-        Some(call(member, "", "auth/authenticate", &body).ok()?["token"].as_str()?.to_owned())
-    })
+    let reply = request(member, "", "auth/authenticate", &json!({ "name": name, "password": PASSWORD }));
+    reply["token"].as_str().expect("the reply has a token").to_owned()
 }
 
 /// The body of a request for one key.
@@ -66,12 +67,9 @@ pub(crate) fn enable(member: &Member) -> [String; 2] {
     ["root", "app"].map(|name| login(member, name))
 }
 
-/// Expects this error. A member that is not ready may give another one first.
+/// Expects this error.
 #[track_caller]
 pub(crate) fn denies(member: &Member, token: &str, path: &str, body: &Value, error: &str) {
-    let outcome = eventually(error, || {
-        Some(call(member, token, path, body))
-            .filter(|it| it.as_ref().err().is_none_or(|found| found.contains(error)))
-    });
-    assert!(outcome.is_err(), "{path} {body}: {outcome:?}");
+    let outcome = call(member, token, path, body);
+    assert!(outcome.as_ref().is_err_and(|found| found.contains(error)), "{path} {body}: {outcome:?}");
 }

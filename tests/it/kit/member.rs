@@ -4,6 +4,7 @@ use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Command, ExitStatus, Stdio};
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::Instant;
 use std::{fs, thread};
@@ -11,8 +12,8 @@ use std::{fs, thread};
 use super::command::peak_bytes_of;
 use super::http::Response;
 use super::{
-    Guard, SELDOM, Scratch, TIMEOUT, dkv, free_address, free_port, get, output, output_with_input, poll,
-    port_of, printed,
+    Guard, Scratch, TIMEOUT, await_cluster, await_ready, dkv, free_address, free_port, get, output,
+    output_with_input, port_of, printed, run,
 };
 
 /// A member prints this on its standard output when it has started.
@@ -27,6 +28,8 @@ pub(crate) struct Member {
     pub(crate) address: String,
     /// The unread lines of standard error. `None` if the log goes elsewhere.
     log: Option<Mutex<Receiver<String>>>,
+    /// Whether the member has been ready since its start.
+    has_been_ready: AtomicBool,
     /// The data directory, if the member owns it. It follows `process`, so it is removed after the process has ended.
     directory: Option<Scratch>,
 }
@@ -53,7 +56,7 @@ fn expect_started(started: Result<Member, Exit>) -> Member {
 impl Member {
     /// A member whose log goes where its command has sent it.
     pub(super) fn new(process: Guard, address: String) -> Member {
-        Member { process, address, log: None, directory: None }
+        Member { process, address, log: None, has_been_ready: AtomicBool::new(false), directory: None }
     }
 
     /// Runs a command that serves clients on `address`, and does not wait for it.
@@ -64,7 +67,7 @@ impl Member {
         thread::spawn(move || {
             stderr.lines().map_while(Result::ok).try_for_each(|line| lines.send(line + "\n"))
         });
-        Member { process, address: address.into(), log: Some(Mutex::new(log)), directory: None }
+        Member { log: Some(Mutex::new(log)), ..Member::new(process, address.into()) }
     }
 
     /// Like [`Member::spawn`], and waits until the member serves or has ended.
@@ -104,20 +107,24 @@ impl Member {
             .map_err(|(_, log)| log)
     }
 
-    /// Like [`Member::try_alone`], for a member that must start.
+    /// Like [`Member::try_alone`], for a member that must start and become [ready](Member::ready).
     #[track_caller]
     pub(crate) fn alone(directory: &Path, flags: &[&str]) -> Member {
-        Member::try_alone(directory, flags).unwrap_or_else(|log| panic!("the member did not start: {log}"))
+        let started = Member::try_alone(directory, flags);
+        started.unwrap_or_else(|log| panic!("the member did not start: {log}")).ready()
     }
 
     /// Starts the member `a` on a [directory in memory](Scratch::in_memory), and discards its log.
     ///
-    /// `others` continues the value of `--initial-cluster` with members that never start.
+    /// `others` continues the value of `--initial-cluster` with members that never start. Without any, the member is
+    /// [ready](Member::ready).
     pub(crate) fn in_memory(others: &str) -> Member {
-        Member::launch_in_memory(dkv(&["serve"]).stderr(Stdio::null()), others)
+        let member = Member::launch_in_memory(dkv(&["serve"]).stderr(Stdio::null()), others);
+        if others.is_empty() { member.ready() } else { member }
     }
 
-    /// Like [`Member::in_memory`], with a command that runs `dkv serve` and chooses where the log goes.
+    /// Like [`Member::in_memory`], with a command that runs `dkv serve` and chooses where the log goes. The member
+    /// may not be ready yet.
     pub(crate) fn launch_in_memory(serve: &mut Command, others: &str) -> Member {
         let directory = Scratch::in_memory("member");
         let address = free_address();
@@ -126,6 +133,28 @@ impl Member {
         let mut process = Guard::spawn(serve.arg("--data-dir").arg(directory.path()).stdout(Stdio::piped()));
         process.await_output(SERVING).expect("the member starts");
         Member::new(process, address).owning(directory)
+    }
+
+    /// Waits until the member is ready and at its latest feature level.
+    #[track_caller]
+    pub(crate) fn ready(self) -> Member {
+        await_cluster([&self]);
+        self
+    }
+
+    /// Calls [`await_ready`] for this member.
+    #[track_caller]
+    pub(crate) fn await_ready(&self) {
+        await_ready(self.port());
+        self.has_been_ready.store(true, Ordering::Relaxed);
+    }
+
+    /// Waits until the member has been ready once. A member that needs others for a quorum cannot wait at its start.
+    #[track_caller]
+    pub(super) fn await_start(&self) {
+        if !self.has_been_ready.load(Ordering::Relaxed) {
+            self.await_ready();
+        }
     }
 
     /// Makes the member remove this directory when it is dropped.
@@ -214,24 +243,33 @@ impl Member {
         printed(&output(&mut self.command(arguments)))
     }
 
-    /// Repeats a client command that may meet an election. It must succeed within 50 attempts.
-    #[track_caller]
-    pub(crate) fn retry(&self, arguments: &[&str]) {
-        assert!((0..50).any(|_| self.succeeds(arguments)), "dkv {:.200} keeps failing", arguments.join(" "));
+    /// Runs a client command once. Returns its standard output, or all that it printed if it fails.
+    pub(crate) fn try_request(&self, arguments: &[&str]) -> Result<String, String> {
+        run(&mut self.command(arguments))
     }
 
-    /// Puts a key, with [retries](Member::retry).
+    /// Like [`Member::try_request`], for a command that must succeed. The first request waits for a ready member.
+    #[track_caller]
+    pub(crate) fn request(&self, arguments: &[&str]) -> String {
+        self.await_start();
+        match self.try_request(arguments) {
+            Ok(output) => output,
+            Err(error) => panic!("dkv {:.200}: {error}", arguments.join(" ")),
+        }
+    }
+
+    /// Puts a key with one [request](Member::request).
     #[track_caller]
     pub(crate) fn put(&self, key: &str, value: &str) {
-        self.retry(&["put", key, value]);
+        self.request(&["put", key, value]);
     }
 
-    /// Puts a value of one megabyte, and repeats the put until it succeeds.
+    /// Like [`Member::put`], with a value of one megabyte.
+    #[track_caller]
     pub(crate) fn put_large(&self, key: &str) {
-        let value = vec![b'v'; 1_000_000];
-        poll(SELDOM, "a large put", || {
-            output_with_input(&mut self.command(&["put", key]), &value).status.success()
-        });
+        self.await_start();
+        let output = output_with_input(&mut self.command(&["put", key]), vec![b'v'; 1_000_000]);
+        assert!(output.status.success(), "dkv put {key}: {}", printed(&output));
     }
 
     /// The standard output of `dkv doctor`.

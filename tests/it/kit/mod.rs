@@ -6,6 +6,7 @@
 //! | a `dkv serve` process | [`Member`] |
 //! | several of them | [`Cluster`], or [`Up`] for `dkv up` |
 //! | to wait | [`eventually`] |
+//! | to repeat a request after a fault that it has injected | [`despite`] |
 //! | an HTTP request | [`http()`] |
 //! | a directory or a port | [`Scratch`], [`free_port`] |
 //! | another process | [`Guard`], or [`Process`] to keep its output |
@@ -30,6 +31,7 @@ pub(crate) mod documents;
 pub(crate) mod engines;
 pub(crate) mod etcd;
 pub(crate) mod etcd_link;
+mod faults;
 pub(crate) mod gateway;
 pub(crate) mod grpc;
 mod guard;
@@ -45,6 +47,7 @@ mod ports;
 mod process;
 pub(crate) mod programs;
 pub(crate) mod random_commands;
+mod readiness;
 pub(crate) mod releases;
 pub(crate) mod requests;
 mod scratch;
@@ -54,11 +57,14 @@ mod up;
 mod wait;
 mod wait_async;
 
-pub(crate) use self::cluster::{Cluster, LONG_ELECTION, Running, initial_cluster, single_member};
+pub(crate) use self::cluster::{
+    Cluster, LONG_ELECTION, Running, initial_cluster, move_leader, single_member,
+};
 pub(crate) use self::command::{
     DKV, Dkv, dkv, dkv_line, isolated, make_certificates, output, output_with_input, parse, path_with_dkv,
     peak_bytes, printed, run, run_in, succeed, succeed_in,
 };
+pub(crate) use self::faults::{Fault, despite, despite_async};
 pub(crate) use self::guard::{Guard, await_line};
 pub(crate) use self::http::{JSON, connect, get, http, try_http};
 pub(crate) use self::member::{Member, serve_command};
@@ -66,6 +72,7 @@ pub(crate) use self::ports::{
     LAST_BLOCKED_PORT, bind_when_free, cluster_ports, free_address, free_port, port_of,
 };
 pub(crate) use self::process::Process;
+pub(crate) use self::readiness::{await_cluster, await_latest_level, await_ready};
 pub(crate) use self::scratch::{Scratch, change_file, copy_files, read_files};
 pub(crate) use self::small_disk::SmallDisk;
 pub(crate) use self::up::Up;

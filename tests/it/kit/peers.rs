@@ -67,19 +67,20 @@ pub(crate) fn seeds(ports: &[u16]) -> String {
     format!("--join {}", addresses.join(","))
 }
 
+fn members_of(list: &str) -> Vec<Value> {
+    parse(list)["members"].as_array().expect("the document has members").clone()
+}
+
 impl Peer {
-    /// Repeats a client command until it succeeds, and returns its output.
+    /// The output of one [request](Dkv::request).
     #[track_caller]
     pub(crate) fn ask(&self, dkv: &Dkv, line: &str) -> String {
-        String::from_utf8_lossy(&dkv.retry(self, line)).into_owned()
+        dkv.request(self, line)
     }
 
     /// The entries of `dkv member list`.
     pub(crate) fn members(&self, dkv: &Dkv) -> Vec<Value> {
-        parse(&self.ask(dkv, "member list --json"))["members"]
-            .as_array()
-            .expect("the document has members")
-            .clone()
+        members_of(&self.ask(dkv, "member list --json"))
     }
 
     /// Waits until the members have these roles and states, in alphabetical order.
@@ -89,9 +90,11 @@ impl Peer {
             format!("{role} {}", member["liveness"].as_str().unwrap_or_default())
         };
         eventually(expected, || {
-            let mut found: Vec<_> = self.members(dkv).iter().map(describe).collect();
+            let list = dkv.try_request(self, "member list --json")?;
+            let mut found: Vec<_> = members_of(&list).iter().map(describe).collect();
             found.sort();
-            found.join(", ") == expected
+            let found = found.join(", ");
+            if found == expected { Ok(()) } else { Err(found) }
         });
     }
 

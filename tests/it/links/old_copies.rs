@@ -27,7 +27,7 @@ impl Linked {
     fn start(&self, at: usize) -> Member {
         let [client, peer] = self.ports[at];
         let flags = format!("--initial-cluster default=127.0.0.1:{peer}");
-        Member::start(&self.scratch.join(NAMES[at]), client, &words(&flags))
+        Member::start(&self.scratch.join(NAMES[at]), client, &words(&flags)).ready()
     }
 
     /// Copies the directory of `b`, and starts it again.

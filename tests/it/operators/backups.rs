@@ -6,7 +6,7 @@ use std::path::Path;
 
 use super::{Node, await_backup, dkv, words};
 use crate::kit::browser::Browser;
-use crate::kit::{Scratch, change_file, eventually, free_port, parse, run};
+use crate::kit::{Scratch, change_file, eventually, free_port, move_leader, parse, run};
 
 const LAST_SUCCESS: &str = "dkv_backup_last_success_timestamp_seconds";
 
@@ -144,7 +144,7 @@ fn a_sharded_cluster_with_authentication_takes_backups() {
     let node =
         Node::start(scratch.path(), "data", "--shards 2 --backup-to backups --backup-interval 1s", &[]);
     for line in ["put a 1", "put b 2", "put c 3", "user add root:r", "auth enable"] {
-        node.retry(line);
+        node.dkv(line);
     }
     eventually("a backup with the keys and the user", || {
         let latest =
@@ -199,7 +199,7 @@ fn a_backup_from_the_future_is_listed_and_pruned_in_its_turn() {
 /// Adds a voter to the cluster of `leader`, and returns it with its id.
 fn add_member(leader: &Node, name: &str, flags: &str) -> (Node, String) {
     let address = format!("127.0.0.1:{}", free_port());
-    let added = leader.retry(&format!("member add {name} {address}"));
+    let added = leader.dkv(&format!("member add {name} {address}"));
     let members = added
         .split([' ', '\n', '\''])
         .find(|word| word.contains(',') && word.contains(&address))
@@ -225,12 +225,12 @@ fn a_backup_is_pruned_although_all_members_were_replaced_within_one_interval() {
         let known = marker();
         let (next, id) = add_member(&leader, name, flags);
         eventually("the new member in the marker", || marker() != known);
-        leader.retry(&format!("move-leader {id}"));
-        next.retry(&format!("member remove {leader_id}"));
+        move_leader(&id, &[leader.port, next.port]);
+        next.dkv(&format!("member remove {leader_id}"));
         leader = next;
         leader_id = id;
     }
-    leader.retry("put k v");
+    leader.dkv("put k v");
     leader.serve.arg("--backup-interval=1s");
     leader.restart();
     await_files(scratch.path(), |files| files.len() == 1 && !scratch.join(&first).exists());
@@ -242,9 +242,9 @@ fn a_member_without_the_target_of_the_others_is_reported() {
     let first = Node::start(scratch.path(), "data", "--backup-to backups", &[]);
     let (second, id) = add_member(&first, "b", "--backup-interval 1h");
     second.logs(&["WARN", "this member takes no backups"]);
-    assert!(first.retry("status --cluster").contains(&format!("member {id} has no --backup-to")));
+    assert!(first.dkv("status --cluster").contains(&format!("member {id} has no --backup-to")));
+    move_leader(&id, &[first.port, second.port]);
     eventually("a leader without a target", || {
-        drop(first.attempt(&format!("move-leader {id}")));
         let findings = run(dkv(scratch.path()).arg("doctor").arg(format!("127.0.0.1:{}", first.port)));
         findings.is_err_and(|findings| findings.contains("the leader has no --backup-to"))
     });

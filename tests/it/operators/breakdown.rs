@@ -6,11 +6,11 @@ use std::thread;
 use serde_json::{Value, json};
 
 use super::Node;
-use crate::kit::{JSON, Process, Scratch, eventually, parse, try_http};
+use crate::kit::{JSON, Process, Scratch, eventually, http, parse};
 
 /// The rows of `dkv du` as `[prefix, keys, bytes, versions, history_bytes]`, with the total first.
 fn du(node: &Node, flags: &str) -> Value {
-    let found = parse(&node.retry(&format!("du --json {flags}")));
+    let found = parse(&node.dkv(&format!("du --json {flags}")));
     let rows =
         [&found["total"]].into_iter().chain(found["prefixes"].as_array().expect("the value is a list"));
     rows.map(|row| json!(["prefix", "keys", "bytes", "versions", "history_bytes"].map(|name| &row[name])))
@@ -65,7 +65,7 @@ fn du_counts_each_group_of_a_sharded_cluster_once() {
     let scratch = Scratch::new("du-shards");
     // With four members, each lacks some group.
     let nodes = Node::cluster_of(scratch.path(), &["a", "b", "c", "d"], "--shards 4");
-    (10..40).for_each(|number| drop(nodes[0].retry(&format!("put /k/{number} v"))));
+    (10..40).for_each(|number| drop(nodes[0].dkv(&format!("put /k/{number} v"))));
     for node in &nodes {
         let row = &du(node, "")[1];
         assert_eq!((&row[0], &row[1], &row[2]), (&json!("/k/"), &json!(30), &json!(180)));
@@ -84,7 +84,10 @@ fn top_finds_the_noisy_client_at_any_member() {
             // The key is /noisy/a/k.
             while !is_done.load(Ordering::Relaxed) {
                 let put = r#"{"key":"L25vaXN5L2Evaw==","value":"dg=="}"#;
-                drop(try_http(port, "POST /v3/kv/put", JSON, put).map(|response| response.text()));
+                let response = http(port, "POST /v3/kv/put", JSON, put);
+                let status = response.status;
+                let body = response.text();
+                assert_eq!(status, 200, "{body}");
             }
         });
         let found = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
@@ -114,7 +117,7 @@ fn top_finds_the_noisy_client_at_any_member() {
     assert_eq!(found["prefixes"][0]["name"], "/noisy/");
     assert_eq!(found["prefixes"][1]["name"], "/noisy/a/");
     assert_eq!(found["prefixes"][1]["writes"], found["total"]["writes"]);
-    assert!(nodes[0].retry("top /other/ --interval 100ms").starts_with("0.0 requests/s, 0.0 writes/s"));
+    assert!(nodes[0].dkv("top /other/ --interval 100ms").starts_with("0.0 requests/s, 0.0 writes/s"));
 }
 
 #[test]

@@ -105,14 +105,14 @@ fn users_and_roles_can_be_managed_from_start_to_end() {
 fn one_endpoint_leads_to_the_status_and_the_defragmentation_of_all_members() {
     let scratch = Scratch::new("status-cluster");
     let mut nodes = Node::cluster(scratch.path(), "--quota-backend-bytes 1048576");
-    nodes[0].retry("put k v");
+    nodes[0].dkv("put k v");
     let all = eventually("three members", || {
         let all = parse(&nodes[0].attempt("status --cluster --json")?);
         if all[2]["size_bytes"].as_u64() > Some(0) { Ok(all) } else { Err(all.to_string()) }
     });
     assert_eq!([0, 1, 2].map(|at| &all[at]["name"]), ["a", "b", "c"]);
     assert_eq!(all[1]["quota_bytes"], 1 << 20);
-    assert_eq!(nodes[0].retry("defrag --cluster").matches("defragmented ").count(), 3);
+    assert_eq!(nodes[0].dkv("defrag --cluster").matches("defragmented ").count(), 3);
 
     nodes[2].process.kill();
     let table = nodes[0].attempt("status --cluster").expect_err("a member is down");
@@ -131,6 +131,11 @@ fn an_alarm_is_listed_until_its_cause_is_gone() {
     node.refuses("endpoint health", "is unhealthy: member 1 has the alarm NOSPACE");
     node.refuses("alarm disarm", "member 1 still has an alarm");
     let revision = node.json("del k --prefix")["revision"].clone();
-    drop(node.attempt(&format!("compact {revision}")));
+    // The member may have compacted by itself to free space.
+    let compacted = node.attempt(&format!("compact {revision}"));
+    assert!(
+        compacted.as_ref().err().is_none_or(|error| error.contains("has been compacted")),
+        "{compacted:?}"
+    );
     eventually("the end of the alarm", || node.attempt("alarm disarm"));
 }

@@ -37,7 +37,7 @@ fn address(node: &Node) -> String {
 fn protected(home: &Path) -> Node {
     let node = Node::start(home, "protected", "", &[]);
     for line in ["put k secret", "user add root:pw", "user grant-role root root", "auth enable"] {
-        node.retry(line);
+        node.dkv(line);
     }
     node
 }

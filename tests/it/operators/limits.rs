@@ -29,7 +29,7 @@ fn assert_metric(node: &Node, sample: &str) {
 fn a_quota_stops_one_prefix_at_every_member() {
     let scratch = Scratch::new("quota");
     let nodes = Node::cluster(scratch.path(), "--election-timeout 5000");
-    nodes[0].retry("put /a/1 v");
+    nodes[0].dkv("put /a/1 v");
     nodes[0].dkv("quota set /a/ --keys 2");
     nodes[1].dkv("quota set /a/b/ --bytes 10B");
     nodes[2].refuses("put /a/b/1 large", r#"prefix "/a/b/" has 0 of 10 bytes and this request would add 11"#);
@@ -228,7 +228,8 @@ fn a_certificate_names_a_client_without_authentication() {
     let with = |name: &str, line: &str| {
         format!("{line} --cacert certs/ca.crt --cert certs/{name}.crt --key certs/{name}.key")
     };
-    node.retry(&with("client", "limit set certificate client --writes 0"));
+    eventually("the feature level of limits", || node.attempt(&with("client", "limit list")));
+    node.dkv(&with("client", "limit set certificate client --writes 0"));
     node.refuses(&with("client", "put a v"), "the rate limit of its certificate");
     node.dkv(&with("a", "put a v"));
 }
@@ -246,7 +247,7 @@ fn a_rule_that_cannot_apply_is_refused_with_the_reason() {
 
     let sharded = Node::start(scratch.path(), "sharded", "--shards 2", &[]);
     sharded.refuses("quota set a --keys 1", "a sharded cluster has no quotas");
-    sharded.retry("limit set default --writes 0");
+    sharded.dkv("limit set default --writes 0");
     sharded.refuses("put a v", TOO_MANY);
 }
 
@@ -280,8 +281,10 @@ async fn an_import_waits_for_its_rate_and_keeps_its_pages() {
         .map(|name| Member::alone(&scratch.path().join(name), &["--initial-cluster-token", name]));
     source.put("other", "v");
     requests::fill(&source.connect().await, "many", 1000, 10).await;
-    (0..3).for_each(|_| source.retry(&["lease", "grant", "600"]));
-    source.retry(&["limit", "set", "default", "--reads", "2"]);
+    for _ in 0..3 {
+        source.request(&["lease", "grant", "600"]);
+    }
+    source.request(&["limit", "set", "default", "--reads", "2"]);
     let (is_done, printed) = target.run(&["import", "--once", "--from", &source.address]);
     assert!(is_done, "{printed}");
     assert!(source.metric_sum(&["dkv_rate_limit_exceeded_total{"]) > Some(0));

@@ -105,11 +105,6 @@ impl Node {
         self.attempt(line).unwrap_or_else(|error| panic!("dkv {line}: {error}"))
     }
 
-    /// Repeats a command that may meet an election.
-    fn retry(&self, line: &str) -> String {
-        eventually(line, || self.attempt(line))
-    }
-
     #[track_caller]
     fn json(&self, line: &str) -> Value {
         parse(&self.dkv(&format!("{line} --json")))

@@ -46,7 +46,7 @@ impl Node {
     }
 
     fn all(&self, lines: &[&str]) {
-        lines.iter().for_each(|line| drop(self.retry(line)));
+        lines.iter().for_each(|line| drop(self.dkv(line)));
     }
 
     /// The keys and values below `/app/`, on one line.
@@ -210,7 +210,7 @@ fn an_undo_takes_the_best_backup_of_a_target() {
 fn a_sharded_cluster_is_undone_by_group_or_from_a_backup() {
     let scratch = Scratch::new("undo-shards");
     let node = Node::start(scratch.path(), "data", "--shards 2", &[]);
-    node.retry("del /app/ --prefix");
+    node.dkv("del /app/ --prefix");
     node.fill(0..60, 1);
     let before = node.app();
     node.all(&["snapshot save saved", "del /app/ --prefix"]);
@@ -244,12 +244,13 @@ fn a_sharded_cluster_is_undone_by_group_or_from_a_backup() {
 fn an_undo_survives_the_loss_of_its_member() {
     let scratch = Scratch::new("undo-failover");
     let mut nodes = Node::cluster(scratch.path(), "");
-    nodes[0].retry("put /app/a 1");
-    nodes[0].retry("del /app/a");
+    nodes[0].dkv("put /app/a 1");
+    nodes[0].dkv("del /app/a");
     let waiting = nodes[0].plan(&format!("undo /app/a --to 2 --endpoints=127.0.0.1:{}", nodes[1].port));
     nodes[0].process.kill();
     confirm(waiting);
-    assert_eq!(nodes[1].retry("get /app/a"), "/app/a\n1\n");
+    nodes[1].await_ready();
+    assert_eq!(nodes[1].dkv("get /app/a"), "/app/a\n1\n");
 }
 
 #[test]

@@ -19,7 +19,7 @@ use super::{connect, methods, short};
 use crate::kit::connection::{Call, Connection};
 use crate::kit::gateway::{PASSWORD, call, change, denies, enable, key, login};
 use crate::kit::peers::SHORT_TIMEOUTS;
-use crate::kit::{Cluster, Dkv, Member, eventually, free_port, initial_cluster, parse};
+use crate::kit::{Cluster, Dkv, Member, await_cluster, eventually, free_port, initial_cluster, parse};
 
 /// A key that the user `app` may not read.
 const SECRET: &str = "secret";
@@ -126,6 +126,7 @@ fn pass_on(mut peer: &TcpStream, mut member: &TcpStream, credit: &Credit) -> io:
 
 /// Writes the secret and the megabytes after it. Returns the secret's revision.
 async fn write_secret(member: &Member) -> i64 {
+    await_cluster([member]);
     let connection = Connection::to(member).await;
     // This keeps the secret out of the bytes that a connection carries without credit.
     connection.put("before", vec![0; 2 * FREE_BYTES]).await;
@@ -308,6 +309,7 @@ async fn a_member_that_resumes_from_a_pause_denies_the_calls_that_have_waited() 
     paused.signal("-STOP");
     // A shorter pause counts as a lag.
     tokio::time::sleep(Duration::from_secs(2)).await;
+    other.await_ready();
     enable(other);
     let paths = ["/etcdserverpb.KV/Range", "/etcdserverpb.Maintenance/Snapshot"].into_iter().cycle();
     let mut calls = Vec::new();

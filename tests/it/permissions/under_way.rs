@@ -72,8 +72,7 @@ enum Lasting {
 async fn grant(root: &Connection) -> i64 {
     let request = LeaseGrantRequest { ttl: 3600, id: 0 };
     let path = "/etcdserverpb.Lease/LeaseGrant";
-    let attempt = async || root.call::<LeaseGrantResponse>(path, request.clone()).await.ok();
-    eventually_async("a lease", attempt).await.id
+    root.call::<LeaseGrantResponse>(path, request).await.expect("the lease is granted").id
 }
 
 /// Makes root the holder of a new lock or election, and returns its name.

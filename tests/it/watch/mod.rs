@@ -20,7 +20,7 @@ use tonic::Code;
 
 use crate::kit::connection::{Call, Connection, WATCHERS, assert_reset};
 use crate::kit::grpc::assert_refused;
-use crate::kit::{Cluster, single_member};
+use crate::kit::{Cluster, await_cluster, single_member};
 
 const MIB: usize = 1 << 20;
 
@@ -341,6 +341,7 @@ async fn a_client_resumes_at_another_member_until_the_quorum_is_lost() {
     let cluster = Cluster::new("watch-resume");
     let [a, b, c] = [0, 1, 2].map(|member| cluster.start_member(member, &[0, 1, 2]));
     let writer = Connection::to(&b).await;
+    await_cluster([&a, &b, &c]);
     writer.put("first", "").await;
     let mut stream = Connection::to(&a).await.watch().await;
     stream.create(prefix(0)).await;
@@ -348,6 +349,7 @@ async fn a_client_resumes_at_another_member_until_the_quorum_is_lost() {
     expect_revisions(&mut stream, received..=received).await;
     drop(a);
     assert!(stream.try_next().await.is_err());
+    await_cluster([&b, &c]);
     writer.put("k/b", "").await;
     let last = writer.put("k/c", "").await;
     let connection = Connection::to(&c).await;

@@ -13,14 +13,12 @@ const BUMP: &str = "--bump-revision 1000 --mark-compacted";
 /// Starts the member `old` with these flags, writes `key` twice, and saves `backup`.
 async fn save(dkv: &Dkv, flags: &str) {
     let cluster = initial_cluster(&[("old", free_port())]);
-    let member = dkv.serve("old", &format!("{cluster} {flags}"), &[]);
+    let member = dkv.serve("old", &format!("{cluster} {flags}"), &[]).ready();
     let connection = Connection::to(&member).await;
-    dkv.retry(&member, "get key");
-    // A watch waits until the cluster keeps history.
-    connection.watch().await.create(key("key")).await;
+
     connection.put("key", "first").await;
     assert_eq!(connection.put("key", "second").await, SAVED);
-    dkv.retry(&member, "snapshot save backup");
+    dkv.request(&member, "snapshot save backup");
 }
 
 /// Restores a file as the only member `name`, and returns the flags that start it.
@@ -98,7 +96,7 @@ async fn a_restart_and_a_new_member_keep_the_compacted_revision() {
     let dkv = Dkv::new("watch-restored-later");
     save(&dkv, "").await;
     let flags = format!("{} --engine redb", restore(&dkv, "a", &format!("backup {BUMP}")));
-    dkv.retry(&dkv.serve("a", &flags, &[]), "config set open-join on");
+    dkv.request(&dkv.serve("a", &flags, &[]), "config set open-join on");
     let restarted = dkv.serve("a", &flags, &[]);
     assert_resumes_at(&restarted, SAVED + 1000).await;
 

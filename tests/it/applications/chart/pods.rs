@@ -85,9 +85,7 @@ impl Pods {
         };
         fs::create_dir(pods.home()).expect("the directory is writable");
         fs::write(pods.home().join("values.yaml"), "{}").expect("there is space");
-        eventually("the namespace", || {
-            pods.shell("kubectl label namespace default pod-security.kubernetes.io/enforce=restricted")
-        });
+        pods.succeed("kubectl label namespace default pod-security.kubernetes.io/enforce=restricted");
         pods.succeed(&recipe("pod-certificates").replace("dkv-$n.dkv", "127.0.0.1$n"));
         Some(pods)
     }

@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::kit::{DKV, Process, Scratch, eventually, free_port, isolated, run};
+use crate::kit::{DKV, Process, Scratch, eventually, free_port, isolated, run, succeed};
 
 /// The seconds after which an unused token expires.
 pub(super) const TOKEN_TTL: u32 = 8;
@@ -52,7 +52,7 @@ impl Members {
             scratch,
         };
         members.processes = (0..setup.members).map(|member| members.spawn(member)).collect();
-        members.as_root("lease list");
+        members.await_ready();
         if setup.has_users {
             for line in [
                 "user add root:secret",
@@ -105,20 +105,27 @@ impl Members {
         etcdctl
     }
 
-    /// Runs `etcdctl` until it succeeds, and returns its lines.
+    /// Waits until the first member serves leases and linearizable reads.
+    pub(super) fn await_ready(&self) {
+        for line in ["get ready", "lease list"] {
+            eventually(&format!("`{line}` on {:?}", self.system), || {
+                run(&mut self.etcdctl_as("root:secret", line))
+            });
+        }
+    }
+
+    /// Runs `etcdctl` once, and returns its lines.
     pub(super) fn as_root(&self, line: &str) -> Vec<String> {
-        let goal = format!("`{line:.40}` on {:?}", self.system);
-        eventually(&goal, || run(&mut self.etcdctl_as("root:secret", line)))
-            .lines()
-            .map(str::to_owned)
-            .collect()
+        let outcome = run(&mut self.etcdctl_as("root:secret", line));
+        let output = outcome.unwrap_or_else(|error| panic!("`{line:.40}` on {:?}: {error}", self.system));
+        output.lines().map(str::to_owned).collect()
     }
 
     pub(super) fn set_password(&self) {
         let file = self.scratch.join("password");
         fs::write(&file, "secret\n").expect("there is space");
         let mut passwd = self.etcdctl_as("root:secret", "user passwd app --interactive=false");
-        eventually("the password", || run(passwd.stdin(File::open(&file).expect("the file exists"))));
+        succeed(passwd.stdin(File::open(&file).expect("the file exists")));
     }
 
     pub(super) fn etcdctl(&self, line: &str) -> Process {

@@ -90,6 +90,7 @@ fn disturb(step: Step, members: &mut Members, clients: &mut Clients) {
         LoseQuorum => Client::Watch,
         _ => return,
     };
+    members.await_ready();
     members.as_root(&format!("put {KEY} missed"));
     clients.start_watcher(ended, members);
 }

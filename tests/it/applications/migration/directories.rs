@@ -9,7 +9,8 @@ use serde_json::Value;
 
 use super::{Server, dkv, events, fails, has_temporary_store, program, scratch, succeeds};
 use crate::kit::{
-    Member, Process, change_file, eventually, free_address, isolated, parse, read_files, run, run_in,
+    Fault, Member, Process, change_file, despite, eventually, free_address, isolated, parse, read_files, run,
+    run_in,
 };
 
 fn etcd_files(data: &Path) -> [Vec<(String, Vec<u8>)>; 2] {
@@ -135,7 +136,7 @@ fn restored_members_form_etcds_cluster_unless_their_snapshots_differ() {
     assert_eq!(third.keys(0), first.keys(0));
     let [cluster, member] = ids(&first).map(|id| id.as_u64().expect("an id is a number"));
     first.stop();
-    eventually("a write without the first member", || run(&mut third.etcdctl("put last write")));
+    despite(Fault::Kill, || run(&mut third.etcdctl("put last write")));
     // etcd names its ids in its log.
     let etcd = Server::spawn_etcd(directory, "http", "--data-dir m0", "");
     let line = format!(r#""cluster-id":"{cluster:x}","local-member-id":"{member:x}""#);

@@ -23,7 +23,7 @@ fn text(value: &Value) -> &str {
 
 /// The objects of every resource that the API server offers, by their uid.
 pub(super) fn objects(api: &Api) -> BTreeMap<String, Value> {
-    let get = |path: &str| eventually(path, || api.get(path));
+    let get = |path: &str| api.get(path).unwrap_or_else(|error| panic!("{path}: {error}"));
     let groups = get("/apis");
     let paths = items(&groups["groups"])
         .map(|group| format!("/apis/{}", text(&group["preferredVersion"]["groupVersion"])));

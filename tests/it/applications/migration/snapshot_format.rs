@@ -3,7 +3,7 @@
 use std::fs;
 
 use super::{Server, dkv, events, fails, has_temporary_store, program, restore, scratch, succeeds};
-use crate::kit::{Member, Scratch, SmallDisk, eventually, parse, run};
+use crate::kit::{Member, Scratch, SmallDisk, await_latest_level, eventually, parse, port_of, run};
 
 const AS_ETCD: &str = "--snapshot-format etcd";
 
@@ -46,7 +46,8 @@ fn passwords_and_settings_survive_and_etcd_stays_locked() {
     let Some(scratch) = scratch("format-accounts") else { return };
     let directory = scratch.path();
     let mut source = Server::dkv_with(directory, "dkv", AS_ETCD, "");
-    eventually("users", || run(&mut source.etcdctl("user add app:old")));
+    await_latest_level(port_of(&source.address));
+    source.run("user add app:old");
     source.run_dkv("config set dead-after 7m");
     restore_with_etcdutl(&source, "open");
     source.enable_auth();
@@ -113,6 +114,6 @@ fn a_sharded_member_refuses_the_format_at_its_start() {
         assert!(error.contains("which a sharded cluster does not have"), "{error}");
     };
     assert_refused(&["--shards=1", "--snapshot-format=etcd"]);
-    Member::alone(scratch.path(), &["--shards=1"]).retry(&["put", "a", "b"]);
+    Member::alone(scratch.path(), &["--shards=1"]).request(&["put", "a", "b"]);
     assert_refused(&["--snapshot-format=etcd"]);
 }

@@ -6,7 +6,7 @@ use std::process::Command;
 use serde_json::Value;
 
 use super::{Server, dkv, events, fails, restore, scratch, succeeds};
-use crate::kit::{Process, eventually, free_address, get, parse, port_of, run};
+use crate::kit::{Fault, Process, despite, eventually, free_address, get, parse, port_of, run};
 
 const FENCED: &str = "etcdserver: corrupt cluster";
 
@@ -15,12 +15,11 @@ fn takeover(target: &Server, line: &str) -> Command {
 }
 
 fn start(target: &Server, etcd: &Server) {
-    eventually("the start", || run(&mut takeover(target, &format!("start --from {}", etcd.address))));
+    succeeds(takeover(target, &format!("start --from {}", etcd.address)));
 }
 
-/// A busy machine may cancel an attempt.
 fn finish(target: &Server) {
-    eventually("the switch", || run(&mut takeover(target, "finish --timeout 30s")));
+    succeeds(takeover(target, "finish --timeout 30s"));
 }
 
 /// Starts etcd without its data. It has the same flags, and so the same cluster id.
@@ -115,7 +114,7 @@ fn an_abort_leaves_etcd_alone_and_a_compaction_starts_the_copy_again() {
     Server::dkv(scratch.path(), "restored", "").run("put a 4");
 
     etcd.restart();
-    eventually("a forwarded write", || run(&mut target.etcdctl("put b 1")));
+    despite(Fault::Restart, || run(&mut target.etcdctl("put b 1")));
     assert_eq!(etcd.run("get a c --print-value-only").trim(), "2\n1");
 }
 
