@@ -6,7 +6,7 @@ use dkv::api::messages::{
 use tonic::transport::{Channel, Endpoint};
 
 use crate::kit::grpc::call_kv;
-use crate::kit::{Cluster, await_cluster, eventually, free_port, printed};
+use crate::kit::{Cluster, eventually, free_port, printed};
 
 /// Enough values to exceed the usual size of a packet between members.
 const KEYS: usize = 20;
@@ -25,10 +25,7 @@ async fn put_all(member: &Channel) {
 #[ignore = "slow"]
 async fn what_a_deletion_returns_comes_through_every_member() {
     let cluster = Cluster::new("answers");
-    // A busy machine must not cause an election, which would leave the outcome of a write unknown.
-    let start = |member| cluster.try_start_member(member, &[0, 1, 2], &["--election-timeout=5000"]);
-    let members = [0, 1, 2].map(|member| start(member).expect("the member starts"));
-    await_cluster(&members);
+    let members = cluster.start_steady_members([&[]; 3]);
     for endpoint in members.iter().map(|member| &member.address) {
         let endpoint = Endpoint::from_shared(format!("http://{endpoint}")).expect("the URL is valid");
         let member = endpoint.connect().await.expect("the server responds");
@@ -58,7 +55,7 @@ fn a_command_for_all_members_names_one_that_it_cannot_ask() {
 
 #[test]
 fn a_backup_warns_unless_its_member_has_caught_up() {
-    let cluster = Cluster::start("answers-stale-backup", 2, "");
+    let cluster = Cluster::steady("answers-stale-backup", 2, "");
     let is_warned = || cluster.text(1, "snapshot save backup").contains("Warning");
     eventually("a backup without a warning", || !is_warned());
 

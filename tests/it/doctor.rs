@@ -63,7 +63,7 @@ fn put(member: &Member) {
 #[test]
 fn nothing_is_wrong_with_a_cluster_that_works() {
     let cluster = Cluster::new("doctor-well");
-    let members = [0, 1, 2].map(|member| cluster.start_member(member, &[0, 1, 2]));
+    let members = cluster.start_steady_members([&[]; 3]);
     put(&members[0]);
     let directories = [0, 1, 2].map(|member| cluster.directory(member));
     let [a, b, c] = directories.each_ref().map(|path| text(path));

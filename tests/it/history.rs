@@ -201,7 +201,7 @@ async fn a_backup_has_the_history_unless_the_revision_is_bumped() {
 #[tokio::test]
 async fn every_member_shows_a_client_its_own_write_and_compaction() {
     let cluster = Cluster::new("history-own");
-    let members = start_all(&cluster);
+    let members = cluster.start_steady_members([&[]; 3]);
     for (round, member) in members.iter().cycle().take(30).enumerate() {
         let local = |revision| RangeRequest { serializable: true, ..at(revision) };
         let revision = write(member, put("k/0", round)).await.expect("the write succeeds");
@@ -394,7 +394,7 @@ struct Layer {
 #[tokio::test]
 async fn transactions_nest_128_levels_deep() {
     let cluster = Cluster::new("history-nested");
-    let members = start_all(&cluster);
+    let members = cluster.start_steady_members([&[]; 3]);
     let nested =
         |levels, innermost| (1..levels).fold(txn([innermost]), |inner, _| txn([Request::Txn(inner)]));
     let peel = |bytes: &[u8]| Layer::decode(bytes).expect("the message decodes");

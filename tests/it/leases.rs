@@ -84,7 +84,7 @@ async fn a_grant_chooses_an_id_and_bounds_the_time_to_live() {
 #[tokio::test]
 async fn a_follower_answers_keep_alives_in_order_and_batches_them() {
     const REQUESTS: i64 = 10_000;
-    let cluster = Cluster::start("lease-batches", 3, "");
+    let cluster = Cluster::steady("lease-batches", 3, "");
     let channel = cluster.channel(1).await;
     for id in 1..=4 {
         assert_eq!(grant(&channel, id, 600 + id).await, Ok((id, 600 + id)));

@@ -66,7 +66,7 @@ async fn await_candidates(connection: &Connection, count: usize) {
 #[tokio::test]
 async fn clients_of_all_members_exclude_each_other() {
     let cluster = Cluster::new("lock-exclusion");
-    let members = [0, 1, 2].map(|member| cluster.start_member(member, &[0, 1, 2]));
+    let members = cluster.start_steady_members([&[]; 3]);
     let is_held = Arc::new(AtomicBool::new(false));
     let mut clients = JoinSet::new();
     for (lease, member) in (1..=6).zip(members.iter().cycle()) {

@@ -15,8 +15,8 @@ use dkv::node::membership::admission::saved_positions;
 use dkv::raft::NodeId;
 
 use crate::kit::{
-    Cluster, Fault, LONG_ELECTION, Member, Scratch, SmallDisk, TIMEOUT, await_cluster, copy_files, despite,
-    dkv, free_address, free_port, move_leader, run, succeed,
+    Cluster, Fault, LONG_ELECTION, Member, Scratch, SmallDisk, TIMEOUT, copy_files, despite, dkv,
+    free_address, free_port, move_leader, run, succeed,
 };
 
 /// A member that restarts with less than it has acknowledged is refused, and exits. The others keep serving.
@@ -178,15 +178,7 @@ fn a_member_that_stands_still_is_passed_over() {
 fn a_leader_that_is_told_to_stop_hands_over_first() {
     let cluster = Cluster::new("hands-over");
     // The leader abandons the transfer after an election timeout, so this one is long.
-    let long_election = ["--election-timeout", "5000"];
-    let start = |member| {
-        cluster
-            .try_start_member(member, &[0, 1, 2], &long_election)
-            .unwrap_or_else(|output| panic!("{output}"))
-    };
-    let [a, b, c] = [0, 1, 2].map(start);
-    await_cluster([&a, &b, &c]);
-    move_leader("a", &[a.port(), b.port(), c.port()]);
+    let [a, b, c] = cluster.start_steady_members([&[]; 3]);
     a.stop();
     let leads = |id: u32| {
         let output = [&b, &c].map(|member| member.prints(&["status", "--json"]));

@@ -268,7 +268,7 @@ fn metrics_count_what_happens() {
 
 #[test]
 fn the_log_names_every_leader_however_short_its_term() {
-    let cluster = Cluster::start("short-terms", 3, "");
+    let cluster = Cluster::steady("short-terms", 3, "");
     let ports = [0, 1, 2].map(|at| cluster.member(at).port());
     let mut terms = Vec::new();
     for _ in 0..5 {

@@ -3,17 +3,15 @@
 use dkv::api::messages::{PutRequest, PutResponse};
 use tokio::task::JoinSet;
 
+use crate::kit::Cluster;
 use crate::kit::connection::Connection;
-use crate::kit::{Cluster, await_cluster};
 
 /// Sends `count` concurrent puts of one key on each of `connections` connections to each of three members.
 async fn every_put_succeeds_once(name: &str, connections: usize, count: usize, put: PutRequest) {
     let cluster = Cluster::new(name);
     // A busy machine must not cause an election, which would fail some writes. The request timeout grows with the
     // election timeout, so unoptimised members also get the time for the whole burst.
-    let start = |member| cluster.try_start_member(member, &[0, 1, 2], &["--election-timeout=20000"]);
-    let members = [0, 1, 2].map(|member| start(member).expect("the member starts"));
-    await_cluster(&members);
+    let members = cluster.start_steady_members([&[]; 3]);
     let mut clients = Vec::new();
     let mut before = 0;
     for member in members.iter().cycle().take(3 * connections) {

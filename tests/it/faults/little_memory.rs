@@ -5,16 +5,13 @@ use tonic::Code;
 
 use crate::kit::grpc::{ask, assert_refused};
 use crate::kit::requests::{fill, put};
-use crate::kit::{Cluster, Fault, Member, Scratch, await_cluster, despite_async, eventually};
+use crate::kit::{Cluster, Fault, Member, Scratch, despite_async, eventually};
 
 /// Three members on disk, of which the last has these flags instead.
 fn with_small_member(name: &str, flags: &[&str]) -> (Cluster, [Member; 3]) {
     let cluster = Cluster::new(name);
-    let members = [0, 1, 2].map(|at| {
-        let flags = if at == 2 { flags } else { &["--engine=disk", "--memory-limit=16GiB"] };
-        cluster.try_start_member(at, &[0, 1, 2], flags).expect("the member starts")
-    });
-    await_cluster(&members);
+    let large = ["--engine=disk", "--memory-limit=16GiB"];
+    let members = cluster.start_steady_members([&large, &large, flags]);
     (cluster, members)
 }
 
@@ -84,7 +81,6 @@ async fn the_smallest_quota_stops_puts_at_every_member() {
         large.doctor()
     );
 
-    large.await_ready();
     large.request(&["del", "k/", "--prefix"]);
     // The quota frees the space of the deleted keys with the next compaction.
     despite_async(Fault::FullDisk, async || ask(&channel, "KV/Put", &put("k", 1)).await).await;

@@ -9,13 +9,14 @@ use std::thread;
 use serde_json::Value;
 
 use super::{
-    Dkv, Fault, Guard, Member, Scratch, TIMEOUT, await_cluster, await_ready, despite, dkv, free_address,
-    free_port, parse, run,
+    Dkv, Fault, Guard, Member, Scratch, TIMEOUT, await_cluster, await_latest_level, await_ready, despite,
+    dkv, eventually, free_address, free_port, parse, run, try_http,
 };
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 
-/// Flags for a member that must be refused. A starting member waits one election timeout for busy peers to respond.
+/// Flags with which no delay of a busy machine causes an election. They also suit a member that must be refused,
+/// because a starting member waits one election timeout for busy peers to respond.
 pub(crate) const LONG_ELECTION: [&str; 2] = ["--election-timeout", "30000"];
 
 /// The flag `--initial-cluster` for members with these names and peer ports.
@@ -29,6 +30,35 @@ pub(crate) fn move_leader(name: &str, ports: &[u16]) {
     let endpoints = Vec::from_iter(ports.iter().map(|port| format!("127.0.0.1:{port}"))).join(",");
     despite(Fault::Transfer, || run(&mut dkv(&["move-leader", name, "--endpoints", &endpoints])));
     ports.iter().copied().for_each(await_ready);
+}
+
+/// Starts a cluster in which `a` leads and all members have [`LONG_ELECTION`], for a test that needs no election.
+///
+/// `start` starts the member at a position with further flags, and `port` returns its client port. The first election
+/// would take as long as the timeout. So the last member wins it with the default timeout, hands over, and restarts.
+/// That does not work for data groups, which have leaders of their own.
+pub(crate) fn start_steady<T>(
+    size: usize,
+    start: impl Fn(usize, &[&str]) -> T,
+    port: impl Fn(&T) -> u16,
+) -> Vec<T> {
+    let start = |at, flags: &[&str]| {
+        let member = start(at, flags);
+        // The next member would wait for one that is still starting.
+        eventually("a member that answers", || try_http(port(&member), "GET /version", "", "").is_some());
+        member
+    };
+    let last = size - 1;
+    let mut members = Vec::from_iter((0..last).map(|at| start(at, &LONG_ELECTION)));
+    let first_leader = start(last, &[]);
+    let ports = Vec::from_iter(members.iter().chain([&first_leader]).map(&port));
+    ports.iter().copied().for_each(await_ready);
+    ports.iter().copied().for_each(await_latest_level);
+    move_leader("a", &ports);
+    drop(first_leader);
+    members.push(start(last, &LONG_ELECTION));
+    await_ready(port(&members[last]));
+    members
 }
 
 /// The ports of one member.
@@ -99,6 +129,15 @@ impl Cluster {
         self.try_start_member(member, reaches, &[]).unwrap_or_else(|log| panic!("{log}"))
     }
 
+    /// Starts all members with [`start_steady`], each with its own flags.
+    pub(crate) fn start_steady_members(&self, flags: [&[&str]; 3]) -> [Member; 3] {
+        let start = |member: usize, timeouts: &[&str]| {
+            let started = self.try_start_member(member, &[0, 1, 2], &[flags[member], timeouts].concat());
+            started.unwrap_or_else(|log| panic!("{log}"))
+        };
+        start_steady(3, start, Member::port).try_into().ok().expect("there are three members")
+    }
+
     /// Returns the log of a member that must refuse to start, because a peer knows that its data directory is stale.
     pub(crate) fn refusal(&self, member: usize, reaches: &[usize]) -> String {
         self.try_start_member(member, reaches, &LONG_ELECTION).err().expect("the member refuses to start")
@@ -119,12 +158,27 @@ pub(crate) fn single_member(name: &str, flags: &[&str]) -> (Cluster, Member) {
 impl Cluster {
     /// Starts `size` members with these flags, and waits until all are ready and the first one leads.
     pub(crate) fn start(name: &str, size: usize, flags: &str) -> Cluster {
-        let mut cluster = Cluster::with(Dkv::new(name));
-        let peers = Vec::from_iter((0..size).map(|at| (NAMES[at], cluster.ports[at].peer)));
-        cluster.flags = format!("{} {flags}", initial_cluster(&peers));
+        let mut cluster = Cluster::prepare(name, size, flags);
         cluster.members = (0..size).map(|at| Some(cluster.serve(at))).collect();
         await_cluster(cluster.members.iter().flatten());
         move_leader("a", &Vec::from_iter(cluster.members.iter().flatten().map(Member::port)));
+        cluster
+    }
+
+    /// Like [`Cluster::start`], with [`start_steady`].
+    pub(crate) fn steady(name: &str, size: usize, flags: &str) -> Cluster {
+        let mut cluster = Cluster::prepare(name, size, flags);
+        let start = |at: usize, timeouts: &[&str]| {
+            cluster.dkv.serve(NAMES[at], &format!("{} {}", cluster.flags, timeouts.join(" ")), &[])
+        };
+        cluster.members = start_steady(size, start, Member::port).into_iter().map(Some).collect();
+        cluster
+    }
+
+    fn prepare(name: &str, size: usize, flags: &str) -> Cluster {
+        let mut cluster = Cluster::with(Dkv::new(name));
+        let peers = Vec::from_iter((0..size).map(|at| (NAMES[at], cluster.ports[at].peer)));
+        cluster.flags = format!("{} {flags}", initial_cluster(&peers));
         cluster
     }
 

@@ -58,7 +58,7 @@ mod wait;
 mod wait_async;
 
 pub(crate) use self::cluster::{
-    Cluster, LONG_ELECTION, Running, initial_cluster, move_leader, single_member,
+    Cluster, LONG_ELECTION, Running, initial_cluster, move_leader, single_member, start_steady,
 };
 pub(crate) use self::command::{
     DKV, Dkv, dkv, dkv_line, isolated, make_certificates, output, output_with_input, parse, path_with_dkv,

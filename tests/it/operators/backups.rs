@@ -53,7 +53,7 @@ fn a_mistaken_delete_is_undone_from_a_scheduled_backup() {
 #[ignore = "slow"]
 fn one_member_takes_each_backup_and_a_new_leader_continues_the_schedule() {
     let scratch = Scratch::new("backups-leader");
-    let mut nodes = Node::cluster(scratch.path(), "--backup-to backups");
+    let mut nodes = Node::cluster_of(scratch.path(), &["a", "b", "c"], "--backup-to backups");
     let first = await_files(scratch.path(), |files| files.iter().any(|name| name.ends_with(".backup")));
     let find =
         |nodes: &[Node]| nodes.iter().position(|node| node.metric(LAST_SUCCESS) > 0.0).ok_or(String::new());

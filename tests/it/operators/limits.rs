@@ -28,7 +28,7 @@ fn assert_metric(node: &Node, sample: &str) {
 #[test]
 fn a_quota_stops_one_prefix_at_every_member() {
     let scratch = Scratch::new("quota");
-    let nodes = Node::cluster(scratch.path(), "--election-timeout 5000");
+    let nodes = Node::cluster(scratch.path(), "");
     nodes[0].dkv("put /a/1 v");
     nodes[0].dkv("quota set /a/ --keys 2");
     nodes[1].dkv("quota set /a/b/ --bytes 10B");

@@ -22,7 +22,9 @@ use std::process::{Command, Stdio};
 
 use serde_json::Value;
 
-use crate::kit::{DKV, Process, eventually, free_port, get, isolated, parse, run, try_http};
+use crate::kit::{
+    DKV, Process, eventually, free_port, get, initial_cluster, isolated, parse, run, start_steady, try_http,
+};
 
 fn dkv(directory: &Path) -> Command {
     isolated(DKV, directory)
@@ -30,6 +32,10 @@ fn dkv(directory: &Path) -> Command {
 
 fn words(line: &str) -> impl Iterator<Item = &str> {
     line.split(' ').filter(|word| !word.is_empty())
+}
+
+fn cluster_flag(names: &[&str]) -> String {
+    initial_cluster(&Vec::from_iter(names.iter().map(|name| (*name, free_port()))))
 }
 
 /// A member that logs to a file.
@@ -49,20 +55,26 @@ impl Node {
         node
     }
 
-    /// A cluster of three members.
-    fn cluster(directory: &Path, flags: &str) -> Vec<Node> {
-        Node::cluster_of(directory, &["a", "b", "c"], flags)
-    }
-
+    /// A cluster of these members, which elects a new leader if it loses one.
     fn cluster_of(directory: &Path, names: &[&str], flags: &str) -> Vec<Node> {
-        let members =
-            Vec::from_iter(names.iter().map(|name| format!("{name}=127.0.0.1:{}", free_port()))).join(",");
-        let launch = |name| {
-            Node::launch(directory, name, &format!("--name {name} --initial-cluster {members} {flags}"), &[])
-        };
-        let nodes = Vec::from_iter(names.iter().copied().map(launch));
+        let flags = format!("{} {flags}", cluster_flag(names));
+        let nodes = Vec::from_iter(names.iter().map(|name| Node::launch_member(directory, name, &flags)));
         nodes.iter().for_each(Node::await_ready);
         nodes
+    }
+
+    /// A cluster of three members, for a test that needs no election.
+    fn cluster(directory: &Path, flags: &str) -> Vec<Node> {
+        let names = ["a", "b", "c"];
+        let flags = format!("{} {flags}", cluster_flag(&names));
+        let launch = |at: usize, timeouts: &[&str]| {
+            Node::launch_member(directory, names[at], &format!("{flags} {}", timeouts.join(" ")))
+        };
+        start_steady(names.len(), launch, |node| node.port)
+    }
+
+    fn launch_member(directory: &Path, name: &str, flags: &str) -> Node {
+        Node::launch(directory, name, &format!("--name {name} {flags}"), &[])
     }
 
     fn launch(directory: &Path, name: &str, flags: &str, variables: &[(&str, &str)]) -> Node {

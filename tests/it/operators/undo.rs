@@ -243,7 +243,7 @@ fn a_sharded_cluster_is_undone_by_group_or_from_a_backup() {
 #[test]
 fn an_undo_survives_the_loss_of_its_member() {
     let scratch = Scratch::new("undo-failover");
-    let mut nodes = Node::cluster(scratch.path(), "");
+    let mut nodes = Node::cluster_of(scratch.path(), &["a", "b", "c"], "");
     nodes[0].dkv("put /app/a 1");
     nodes[0].dkv("del /app/a");
     let waiting = nodes[0].plan(&format!("undo /app/a --to 2 --endpoints=127.0.0.1:{}", nodes[1].port));
