@@ -3,14 +3,16 @@
 use std::process::{self, Stdio};
 use std::sync::Mutex;
 use std::time::Duration;
-use std::{env, fs, thread};
+use std::{env, fs};
 
 use serde_json::{Value, json};
 
 use crate::kit::cases::size;
 use crate::kit::programs::{has, kill, program};
 use crate::kit::releases::assert_keys_remain;
-use crate::kit::{DKV, Up, cluster_ports, dkv, output_with_input, succeed, wait_while};
+use crate::kit::{
+    DKV, Purpose, Up, cluster_ports, delay, dkv, eventually, output_with_input, succeed, wait_while,
+};
 
 #[test]
 fn transactions_can_be_typed() {
@@ -176,13 +178,11 @@ fn a_load_stops_at_ctrl_c() {
                 .expect("the status lists the caught signals");
             u64::from_str_radix(caught.trim(), 16).expect("the signal mask is hexadecimal") & 2 != 0
         };
-        while !catches_interrupts() {
-            thread::sleep(Duration::from_millis(10));
-        }
+        eventually("a handler of interrupts", catches_interrupts);
     }
     for (signal, pause_ms) in [("-STOP", 1100), ("-INT", 0), ("-CONT", 0)] {
         succeed(kill().arg(signal).args(loads.iter().map(|load| load.id().to_string())));
-        thread::sleep(Duration::from_millis(pause_ms));
+        delay(Purpose::Fault, Duration::from_millis(pause_ms));
     }
     for load in loads {
         let report: Value = serde_json::from_slice(&load.wait_with_output().expect("the load exits").stdout)

@@ -14,7 +14,9 @@ use dkv::node::wal::inspect;
 use dkv::raft::{Index, Payload};
 
 use crate::kit::releases::{expected, unpack};
-use crate::kit::{Dkv, Fault, Guard, Member, eventually, free_port, initial_cluster, parse, run};
+use crate::kit::{
+    Dkv, Fault, Guard, Member, Purpose, delay, eventually, free_port, initial_cluster, parse, run,
+};
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 const HELD: &str = "--max-level 1";
@@ -41,7 +43,7 @@ fn assert_held(dkv: &Dkv, members: &[Member]) {
         member.await_ready();
         dkv.request(member, "put held yes");
     }
-    thread::sleep(HOLD);
+    delay(Purpose::Subject, HOLD);
     for member in members {
         let refusal = dkv.run(&format!("lease grant 60 --endpoints {}", member.address));
         assert!(!refusal.status.success(), "{refusal:?}");
@@ -130,7 +132,7 @@ fn a_rolling_restart_under_load_raises_the_level_with_the_last_member() {
             for key in (0..).map(|number| format!("load/{number}")) {
                 match moves.try_recv() {
                     Ok(endpoints) => current = endpoints,
-                    Err(TryRecvError::Empty) => thread::sleep(Duration::from_millis(10)),
+                    Err(TryRecvError::Empty) => delay(Purpose::Pacing, Duration::from_millis(10)),
                     Err(TryRecvError::Disconnected) => break,
                 }
                 let put = run(&mut dkv.command(&format!("put {key} value --endpoints {current}")));
@@ -168,7 +170,8 @@ fn a_stopped_member_holds_the_level() {
     // It has advertised level 2, but it could be rolled back while it is down.
     let c = dkv.serve("c", &cluster, &[]);
     dkv.request(&c, "put key value");
-    thread::sleep(HOLD);
+    // A member advertises its level and its client URL in one entry.
+    eventually("the metadata of c", || dkv.request(&members[0], "member list").contains(&c.address));
     drop(c);
     ["a", "b"].into_iter().for_each(|name| restart_first(&dkv, &mut members, name, &cluster));
     assert_held(&dkv, &members);

@@ -2,13 +2,14 @@
 
 use std::fs;
 use std::process::{Command, Output};
-use std::thread::sleep;
 use std::time::Duration;
 
 use serde_json::Value;
 
 use crate::kit::programs::has;
-use crate::kit::{DKV, Process, Scratch, cluster_ports, eventually, free_address, isolated, run, succeed};
+use crate::kit::{
+    DKV, Process, Purpose, Scratch, cluster_ports, delay, eventually, free_address, isolated, run, succeed,
+};
 
 /// The password of all users. No output may contain it.
 const PASSWORD: &str = "hunter:2";
@@ -215,7 +216,7 @@ fn links_log_in_to_the_other_cluster() {
     shell.succeeds(&link("eu", &us, &eu[0]));
     // The second round outlasts a token.
     for pause in [0, 3] {
-        sleep(Duration::from_secs(pause));
+        delay(Purpose::Subject, Duration::from_secs(pause));
         for (here, there) in [(&eu[1], &us), (&us, &eu[2])] {
             shell.succeeds(&format!("put /app/{here} round-{pause} --user app --endpoints {here}"));
             shell

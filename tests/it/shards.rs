@@ -13,7 +13,8 @@ use tonic::transport::Endpoint;
 use crate::kit::grpc::call_kv;
 use crate::kit::programs::{has, program};
 use crate::kit::{
-    Cluster, Dkv, Fault, Guard, Member, await_cluster, despite, eventually, free_port, initial_cluster,
+    Cluster, Dkv, Fault, Guard, Member, Purpose, await_cluster, delay_async, despite, eventually, free_port,
+    initial_cluster,
 };
 
 fn etcdctl(member: &Member, line: &str) -> Command {
@@ -111,7 +112,7 @@ fn write_pairs(endpoint: &str, stop: &AtomicBool, acknowledged: &AtomicU64) -> V
                 written.push(number);
                 acknowledged.fetch_add(1, Ordering::Relaxed);
             }
-            tokio::time::sleep(std::time::Duration::from_millis(5)).await;
+            delay_async(Purpose::Pacing, std::time::Duration::from_millis(5)).await;
         }
         written
     })

@@ -3,7 +3,6 @@
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::sync::atomic::AtomicBool;
-use std::time::Duration;
 
 use dkv_proofs::conditions::{Goal, condition, goals};
 use dkv_proofs::fragment::{edges, order};
@@ -13,6 +12,7 @@ use dkv_proofs::solver::Solver;
 use dkv_proofs::spec::Spec;
 
 use crate::programs::kill;
+use crate::wait::eventually;
 use crate::{solver, threads};
 
 /// The specification of a counter that never decreases, with `invariant` appended.
@@ -209,9 +209,7 @@ fn an_interrupt_exits_with_status_3() {
     let mut command = Command::new(env!("CARGO_BIN_EXE_prove"));
     command.env("DKV_SOLVER", &path).stdout(Stdio::null());
     let mut child = command.spawn().expect("the driver runs");
-    while !marker.exists() {
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    eventually("the start of the solver", || marker.exists());
     let killed = kill().args(["-INT", &child.id().to_string()]).status().expect("kill runs");
     assert!(killed.success());
     assert_eq!(child.wait().expect("the driver exits").code(), Some(3));

@@ -11,6 +11,9 @@ mod programs;
 mod proof;
 mod quorums;
 mod ties;
+#[path = "../../../tests/it/kit/wait.rs"]
+#[allow(dead_code, reason = "these tests need only a part of the file")]
+mod wait;
 
 use std::num::NonZeroUsize;
 use std::path::Path;

@@ -20,7 +20,7 @@ use super::running::{Running, Site, alone, assert_has, extras, settings};
 use super::{CONVERSIONS, assert_same_backups, names};
 use crate::kit::cases::size;
 use crate::kit::engines::{DISK_WORKS, scratch};
-use crate::kit::{Fault, OFTEN, Scratch, free_address, poll};
+use crate::kit::{Fault, OFTEN, Purpose, Scratch, delay, free_address, poll};
 
 const SNAPSHOT_ENTRIES: u64 = 20;
 
@@ -102,7 +102,7 @@ fn followers_catch_up(kinds: [EngineKind; 3], pairs: &[(usize, usize)]) {
         let goal = member(&members, leader).client.raft_status().last;
         poll(OFTEN, "the follower catches up", || {
             put(member(&members, leader), 2);
-            thread::sleep(Duration::from_millis(20));
+            delay(Purpose::Pacing, Duration::from_millis(20));
             assert!(
                 !member(&members, follower).has_ended(),
                 "{:?}",
@@ -344,7 +344,7 @@ fn a_test_member_waits_for_a_port_that_is_still_open() {
     let cluster = Cluster::new(1);
     let copy = TcpListener::bind(&cluster.addresses[0]).expect("the port is free");
     thread::spawn(move || {
-        thread::sleep(Duration::from_millis(200));
+        delay(Purpose::Fault, Duration::from_millis(200));
         drop(copy);
     });
     let server = cluster.start(0, &extras(Memory));
@@ -374,7 +374,7 @@ fn readers_see_whole_transactions_while_writers_cause_flushes() {
             while !is_done.load(Ordering::Relaxed) {
                 let view = server.client.view();
                 let first = view.get(b"a").expect(DISK_WORKS).map(|kv| kv.record);
-                thread::sleep(Duration::from_millis(2));
+                delay(Purpose::Pacing, Duration::from_millis(2));
                 assert_eq!(view.get(b"z").expect(DISK_WORKS).map(|kv| kv.record), first, "{kind}");
             }
         };

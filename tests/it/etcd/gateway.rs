@@ -1,20 +1,17 @@
 //! The JSON gateway: a comparison with etcd, then its limits and its guards against web pages.
 
-use std::time::Duration;
-
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use http_body_util::BodyExt;
 use http_body_util::channel::Channel;
 use hyper::body::Bytes;
 use serde_json::{Value, json};
-use tokio::time::{sleep, timeout};
 use tonic::body::Body;
 
 use super::json::{post, send, start_dkv};
 use super::servers::Server;
-use crate::kit::TIMEOUT;
 use crate::kit::etcd::comparable_etcd;
+use crate::kit::eventually_async;
 
 const KEY: &str = r#"{"key":"YQ=="}"#;
 
@@ -195,12 +192,8 @@ async fn a_watch_takes_requests_while_it_runs_and_ends_with_its_client() {
     assert_eq!(watch.json().await["result"]["events"][0]["kv"]["mod_revision"], "2");
     assert!(has_metric(&server, &["grpc_server_handled_total", "\"Put\"", "\"OK\"", "} 1"]).await);
     drop(watch);
-    let ended = async {
-        while !has_metric(&server, &["etcd_debugging_mvcc_watcher_total 0"]).await {
-            sleep(Duration::from_millis(20)).await;
-        }
-    };
-    timeout(TIMEOUT, ended).await.expect("the watcher ends");
+    let has_ended = async || has_metric(&server, &["etcd_debugging_mvcc_watcher_total 0"]).await;
+    eventually_async("the end of the watcher", has_ended).await;
 }
 
 #[tokio::test]

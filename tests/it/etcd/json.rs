@@ -1,18 +1,16 @@
 //! A client of the JSON gateway, over HTTP/1.1.
 
-use std::time::Duration;
-
 use http::{HeaderMap, Request};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use serde_json::Value;
 use tokio::net::TcpStream;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use tonic::body::Body;
 
 use super::servers::Server;
-use crate::kit::TIMEOUT;
+use crate::kit::{TIMEOUT, eventually_async};
 
 pub(super) type Headers<'a> = &'a [(&'static str, &'a str)];
 
@@ -76,11 +74,6 @@ pub(super) async fn post(server: &Server, path: &str, headers: Headers<'_>, body
 /// Starts dkv, and waits for the feature level that has leases.
 pub(super) async fn start_dkv(flags: &[&str]) -> Server {
     let server = Server::dkv(flags);
-    let ready = async {
-        while post(&server, "lease/leases", &[], "").await.status != 200 {
-            sleep(Duration::from_millis(20)).await;
-        }
-    };
-    timeout(TIMEOUT, ready).await.expect("dkv serves leases");
+    eventually_async("leases", async || post(&server, "lease/leases", &[], "").await.status == 200).await;
     server
 }

@@ -7,10 +7,10 @@ use dkv::api::messages::{
     RangeRequest, Request, RequestOp, Response, SnapshotRequest, SnapshotResponse, StatusRequest,
     StatusResponse, TxnRequest, TxnResponse,
 };
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use tonic::Code;
 
-use crate::kit::{Cluster, Member, move_leader};
+use crate::kit::{Cluster, Member, eventually_async, move_leader};
 
 const PUT: &str = "/etcdserverpb.KV/Put";
 const RANGE: &str = "/etcdserverpb.KV/Range";
@@ -53,9 +53,7 @@ async fn a_member_without_a_quorum_answers_as_etcd_does() {
     let write = PutRequest { key: b"key".to_vec(), ..PutRequest::default() };
     drop(timeout(Duration::from_millis(200), a.call::<_, ()>(PUT, write)).await);
     assert_eq!(a.get("/health").status, 503, "the read fails even before the leader steps down");
-    while status(&a).await.leader != 0 {
-        sleep(Duration::from_millis(50)).await;
-    }
+    eventually_async("the leader to step down", async || status(&a).await.leader == 0).await;
     let status = status(&a).await;
     assert_eq!(status.raft_index, status.raft_applied_index, "the last put is not committed");
 

@@ -2,7 +2,6 @@
 
 use std::fs::{self, File};
 use std::io::{Read, Write};
-use std::time::Duration;
 
 use dkv::api::messages::{
     Compare, CompareResult, DeleteRangeRequest, MemberAddRequest, MemberUpdateRequest, RangeRequest, Request,
@@ -18,7 +17,7 @@ use crate::kit::grpc::{ask, assert_refused, begin, drain, http_request};
 use crate::kit::http2::{await_frame, connect_http2, frame};
 use crate::kit::programs::program;
 use crate::kit::requests::{fill, prefix, put, txn};
-use crate::kit::{DKV, Member, Scratch, connect, free_address, free_port, port_of};
+use crate::kit::{DKV, Member, Scratch, connect, eventually, free_address, free_port, port_of};
 
 fn count(name: &str) -> Request {
     Request::Range(RangeRequest { count_only: true, ..prefix(name) })
@@ -174,11 +173,8 @@ fn metrics_ports_have_their_own_connection_limit_and_refusals_are_logged() {
     let logged =
         |text| fs::read_to_string(logs.join("stderr")).expect("the log is readable").matches(text).count();
     let texts = ["limit of 200 client connections", "limit of 50 metrics connections"];
-    let retry = |_| {
-        std::thread::sleep(Duration::from_millis(20));
-        is_served() && texts.iter().all(|text| logged(text) > 0)
-    };
-    assert!((0..1000).any(retry), "probes are served, and both limits are logged");
+    eventually("a served probe", is_served);
+    eventually("a log line for each limit", || texts.iter().all(|text| logged(text) > 0));
     assert!(texts.iter().all(|text| logged(text) < 20), "not every refusal is logged");
 }
 

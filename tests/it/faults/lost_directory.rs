@@ -3,21 +3,15 @@
 use std::fs;
 use std::net::TcpStream;
 use std::path::Path;
-use std::thread::sleep;
-use std::time::Duration;
 
 use crate::kit::programs::{has_all, program, skip};
-use crate::kit::{Member, Scratch, copy_files};
+use crate::kit::{Member, Scratch, copy_files, eventually};
 
 const SEGMENT: &str = "log-00000000000000000001";
 
 /// Waits until the idle member fails, and returns its log.
 fn failure(member: Member) -> String {
-    let has_stopped = (0..600).any(|_| {
-        sleep(Duration::from_millis(100));
-        TcpStream::connect(&member.address).is_err()
-    });
-    assert!(has_stopped, "the member keeps running");
+    eventually("the member to stop", || TcpStream::connect(&member.address).is_err());
     let (status, log) = member.await_exit();
     assert_eq!(status.code(), Some(1), "{log}");
     log

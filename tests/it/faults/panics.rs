@@ -14,13 +14,13 @@ use std::{env, fmt, panic, thread};
 
 use dkv::embed::{Builder, Error, ErrorKind};
 use dkv::raft::Raft;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use tracing::field::Field;
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
 
-use crate::kit::{Scratch, dkv, free_address, make_certificates, succeed};
+use crate::kit::{Purpose, Scratch, delay_async, dkv, free_address, make_certificates, succeed};
 
 const LIMIT: Duration = Duration::from_secs(120);
 
@@ -136,7 +136,7 @@ async fn keep_disturbing(address: &str) -> ! {
     let mut pause = Duration::from_millis(20);
     while pause < LIMIT {
         connections.extend(disturb(address));
-        sleep(pause).await;
+        delay_async(Purpose::Pacing, pause).await;
         pause += pause / 2;
     }
     panic!("the member has not stopped");

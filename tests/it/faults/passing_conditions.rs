@@ -8,14 +8,12 @@ use dkv::api::messages::RangeRequest;
 use dkv::api::proto::watch_request::RequestUnion::CreateRequest;
 use dkv::api::proto::{WatchCreateRequest, WatchResponse};
 use serde_json::json;
-use tokio::task::JoinSet;
-use tokio::time::sleep;
 use tonic::{Code, Status};
 
 use crate::kit::connection::{Connection, assert_reset};
 use crate::kit::gateway::{PASSWORD, change, denies, enable, key, login, request, stream};
 use crate::kit::grpc::{begin, drain, http_request};
-use crate::kit::{Cluster, Guard, await_cluster, single_member};
+use crate::kit::{Cluster, Guard, Purpose, await_cluster, delay_async, single_member};
 
 const LOGIN: &str = "/etcdserverpb.Auth/Authenticate";
 
@@ -74,20 +72,21 @@ async fn a_deadline_inside_a_message_resets_the_stream() {
     let endpoint = tonic::transport::Endpoint::from_shared(format!("http://{}", member.address));
     let endpoint = endpoint.expect("the URL is valid").initial_stream_window_size(64 << 10);
     let channel = endpoint.connect().await.expect("the member listens");
-    let mut calls = JoinSet::new();
+    let mut responses = Vec::new();
     for method in ["KV/Range", "KV/RangeStream"] {
         let mut request = http_request(
             method,
             &RangeRequest { key: b"a".to_vec(), range_end: b"b".to_vec(), ..RangeRequest::default() },
         );
         request.headers_mut().insert("grpc-timeout", "4S".parse().expect("the header value is valid"));
-        let response = begin(channel.clone(), request).await;
-        calls.spawn(async move {
-            sleep(Duration::from_secs(10)).await;
-            assert_reset(drain(response).await, h2::Reason::CANCEL);
-        });
+        responses.push(begin(channel.clone(), request).await);
     }
-    calls.join_all().await;
+    member.await_metric_sum(&["grpc_server_handled_total", "DeadlineExceeded"], |count| count == 2).await;
+    // A stream that has failed keeps its queued replies for 2 s. The client reads nothing for longer than that.
+    delay_async(Purpose::Subject, Duration::from_secs(6)).await;
+    for response in responses {
+        assert_reset(drain(response).await, h2::Reason::CANCEL);
+    }
 }
 
 #[test]

@@ -10,12 +10,12 @@ use dkv::api::messages::{
     SortTarget, TxnRequest, TxnResponse,
 };
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use tonic::Code;
 
 use crate::kit::grpc::{ask, assert_refused, begin, call_kv, http_request};
 use crate::kit::requests::{fill, prefix, put, txn};
-use crate::kit::{Member, free_port};
+use crate::kit::{Member, eventually_async, free_port};
 
 const MIB: usize = 1 << 20;
 
@@ -156,8 +156,12 @@ async fn cancelled_calls_leave_the_connection_open() {
         reads.spawn(timeout(Duration::from_millis(300), read));
     }
     assert!(reads.join_all().await.iter().all(Result::is_err));
-    let write = tokio::spawn(call_kv::<_, PutResponse>(channel, "Put", put("k", 2)));
-    sleep(Duration::from_millis(100)).await;
+    // The put is larger than all the cancellations, so the length of the socket's queue shows its arrival.
+    const VALUE_BYTES: usize = 8000;
+    let unread_bytes = || member.unread_bytes().iter().sum::<usize>();
+    let before = unread_bytes();
+    let write = tokio::spawn(call_kv::<_, PutResponse>(channel, "Put", put("k", VALUE_BYTES)));
+    eventually_async("the put in the member's socket", async || unread_bytes() >= before + VALUE_BYTES).await;
     member.signal("-CONT");
     write.await.expect("the task does not panic").expect("the put is answered");
 }

@@ -11,8 +11,8 @@ use dkv::node::transport::Hub;
 use dkv::raft::{Limits, Raft};
 use tokio::task::{JoinHandle, JoinSet};
 
-use crate::kit::Scratch;
 use crate::kit::in_process::settings;
+use crate::kit::{Scratch, eventually_async};
 
 /// Starts member 0 as the only voter, or member 1 as its learner, so that the term never changes.
 async fn start(id: u64, scratch: &Scratch, hub: &Hub) -> (Client, JoinHandle<Option<String>>) {
@@ -24,14 +24,7 @@ async fn start(id: u64, scratch: &Scratch, hub: &Hub) -> (Client, JoinHandle<Opt
     settings.segment_bytes = 1 << 20;
     std::fs::create_dir_all(&path).expect("the directory can be made");
     // The threads of the previous run hold the directory until they have ended.
-    let mut directory = Directory::take(&path);
-    for _ in 0..6000 {
-        if directory.is_err() {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-            directory = Directory::take(&path);
-        }
-    }
-    let directory = directory.expect("the directory is unlocked");
+    let directory = eventually_async("the directory's lock", async || Directory::take(&path).ok()).await;
     let server =
         Server::<Raft>::start_on(directory, &settings, hub.clone()).await.expect("the member starts");
     (server.client.clone(), tokio::spawn(server.run(|_, _| (), pending())))

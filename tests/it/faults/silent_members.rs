@@ -8,7 +8,7 @@ use dkv::api::messages::{AlarmMember, AlarmRequest, AlarmResponse, AlarmType};
 use serde_json::Value;
 use tonic::Status;
 
-use crate::kit::{Cluster, Member, dkv, eventually, move_leader, succeed};
+use crate::kit::{Cluster, Member, dkv, eventually, eventually_async, move_leader, succeed};
 
 async fn alarms(member: &Member) -> Result<Vec<AlarmMember>, Status> {
     let response = member.call("/etcdserverpb.Maintenance/Alarm", AlarmRequest::default()).await;
@@ -29,11 +29,11 @@ async fn alarms_and_the_page_do_not_depend_on_the_client_port() {
         .try_start_member(2, &[0, 1, 2], &[&cert, &key, "--quota-backend-bytes=100000"])
         .expect("the member starts");
     let full = [AlarmMember { member_id: 3, alarm: AlarmType::Nospace.into() }];
-    let mut attempts = 0..500;
-    while alarms(&a).await.ok().is_none_or(|alarms| alarms != full) {
-        assert!(attempts.next().is_some(), "{:?}", alarms(&a).await);
-        tokio::time::sleep(std::time::Duration::from_millis(50)).await;
-    }
+    eventually_async("the alarm", async || match alarms(&a).await {
+        Ok(alarms) if alarms == full => Ok(()),
+        outcome => Err(format!("{outcome:?}")),
+    })
+    .await;
 
     let mut page = TcpStream::connect(&a.address).expect("the member listens");
     page.write_all(b"GET /events HTTP/1.0\r\n\r\n").expect("the member reads the request");

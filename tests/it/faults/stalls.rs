@@ -20,11 +20,10 @@ use dkv::raft::{Raft, Refusal};
 use dkv::replica::Failure;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::time::sleep;
 
 use crate::kit::Fault::{FullDisk, StalledDisk};
 use crate::kit::in_process::settings;
-use crate::kit::{despite_async, eventually_async};
+use crate::kit::{Purpose, delay, delay_async, despite_async, eventually_async};
 
 /// What happens to writes to files whose names begin with a prefix.
 #[derive(Clone, Copy, PartialEq)]
@@ -104,7 +103,7 @@ impl<F: DiskFile> DiskFile for Faulty<F> {
     fn sync(&mut self) -> io::Result<()> {
         let fault = *self.1.0.lock().expect("the lock is not poisoned");
         if let Some(Fault::SlowSyncs(time)) = fault {
-            std::thread::sleep(time);
+            delay(Purpose::Fault, time);
         }
         self.0.sync()
     }
@@ -255,11 +254,11 @@ async fn writes_to_other_files_do_not_hide_a_hung_log() {
             > log.rfind("the log thread is making progress again")
     };
     eventually_async("a reported stall", is_reported).await;
-    // A stall from before the fault may have ended meanwhile.
-    sleep(Duration::from_secs(2)).await;
+    // The report must outlast the writes to the other file. One from before the fault may end meanwhile.
+    delay_async(Purpose::Subject, Duration::from_secs(2)).await;
     eventually_async("a lasting stall", is_reported).await;
     for _ in 0..30 {
-        sleep(Duration::from_millis(100)).await;
+        delay_async(Purpose::Subject, Duration::from_millis(100)).await;
         assert!(is_reported().await, "the log still hangs");
     }
     hung.switch.set(None);
@@ -291,8 +290,13 @@ async fn a_healthy_voter_cannot_be_removed_while_another_cannot_append() {
                 && faulty.get("/health").await.starts_with("HTTP/1.0 503")
         })
         .await;
-        // The leader hears of a full disk with the next heartbeat.
-        sleep(Duration::from_secs(1)).await;
+        // A member reports its full disk in its answer to a heartbeat. Its first read causes one, and its second read
+        // reaches the leader after that answer.
+        if matches!(fault, Fault::Full(_)) {
+            for _ in 0..2 {
+                despite_async(FullDisk, async || faulty.client.read().await).await;
+            }
+        }
         let remove =
             async |member: &Member| match leader.client.remove_member(member.client.raft_status().id).await {
                 Err(MembershipError::Failed(failure)) => Err(failure),

@@ -6,7 +6,7 @@ use dkv::raft::NodeId;
 use dkv::sim::servers::{Action, Call, Settings};
 
 use super::simulated::Servers;
-use crate::kit::{Dkv, eventually, free_port, initial_cluster};
+use crate::kit::{Dkv, Purpose, delay, eventually, free_port, initial_cluster};
 
 const LEASE: u64 = 1000;
 
@@ -78,7 +78,7 @@ fn a_member_that_is_killed_again_and_again_compacts_and_advances_the_lease_clock
     eventually("a compaction and a tick", || {
         let member = dkv.serve("a", &flags, &[]);
         // The length of a run is the fault: it is shorter than both timers.
-        std::thread::sleep(Duration::from_millis(1500));
+        delay(Purpose::Fault, Duration::from_millis(1500));
         let read = dkv.run(&format!("get key --rev 2 --endpoints {}", member.address));
         let is_compacted = String::from_utf8_lossy(&read.stderr).contains("compacted");
         let has_ticked =

@@ -206,6 +206,24 @@ impl Member {
         assert!(status.success(), "{status}: {log}");
     }
 
+    /// The bytes that wait in the kernel for the member, on each connection to its client port.
+    pub(crate) fn unread_bytes(&self) -> Vec<usize> {
+        let table = fs::read_to_string("/proc/net/tcp").expect("Linux lists its sockets");
+        let port = format!(":{:04X}", self.port());
+        let mut unread = Vec::new();
+        for line in table.lines() {
+            let [_, local, _, state, queues, ..] = Vec::from_iter(line.split_whitespace())[..] else {
+                continue;
+            };
+            let is_established = state == "01";
+            if is_established && local.ends_with(&port) {
+                let (_, received) = queues.split_once(':').expect("a socket has two queues");
+                unread.push(usize::from_str_radix(received, 16).expect("the length is hexadecimal"));
+            }
+        }
+        unread
+    }
+
     /// Checks that `work` raises the member's peak memory by at most `mib`.
     pub(crate) async fn within_mib(&self, mib: usize, work: impl Future<Output = ()>) {
         let peak_mib = || peak_bytes_of(self.process.id()).expect("the member runs") >> 20;

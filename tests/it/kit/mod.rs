@@ -6,6 +6,7 @@
 //! | a `dkv serve` process | [`Member`] |
 //! | several of them | [`Cluster`], or [`Up`] for `dkv up` |
 //! | to wait | [`eventually`] |
+//! | to let a fixed time pass | [`delay()`] |
 //! | to repeat a request after a fault that it has injected | [`despite`] |
 //! | an HTTP request | [`http()`] |
 //! | a directory or a port | [`Scratch`], [`free_port`] |
@@ -17,7 +18,7 @@
 //!
 //! | package | files |
 //! |---|---|
-//! | `proofs` | `programs` |
+//! | `proofs` | `programs`, `wait` |
 //! | `models` | `browser`, `cases`, `guard`, `http`, `programs`, `wait` |
 //! | `tests/mutants` | `cases`, `documents` |
 
@@ -27,6 +28,7 @@ pub(crate) mod cases;
 mod cluster;
 mod command;
 pub(crate) mod connection;
+mod delay;
 pub(crate) mod documents;
 pub(crate) mod engines;
 pub(crate) mod etcd;
@@ -64,6 +66,7 @@ pub(crate) use self::command::{
     DKV, Dkv, dkv, dkv_line, isolated, make_certificates, output, output_with_input, parse, path_with_dkv,
     peak_bytes, printed, run, run_in, succeed, succeed_in,
 };
+pub(crate) use self::delay::{Purpose, delay, delay_async};
 pub(crate) use self::faults::{Fault, despite, despite_async};
 pub(crate) use self::guard::{Guard, await_line};
 pub(crate) use self::http::{JSON, connect, get, http, try_http};

@@ -8,7 +8,7 @@ use std::time::Duration;
 use std::{fs, thread};
 
 use super::{Node, dkv};
-use crate::kit::{Scratch, eventually, run};
+use crate::kit::{Purpose, Scratch, delay, eventually, run};
 
 const KEYS: [(&str, &str); 2] = [("AWS_ACCESS_KEY_ID", "key"), ("AWS_SECRET_ACCESS_KEY", "secret")];
 
@@ -155,7 +155,7 @@ impl Store {
         let range = format!("content-range: bytes 0-{}/{length}", length.saturating_sub(1));
         write!(socket, "HTTP/1.1 {status} X\r\netag: e\r\ncontent-length: {length}\r\n{range}\r\n\r\n")?;
         for _ in 0..spaces {
-            thread::sleep(Duration::from_secs(1));
+            delay(Purpose::Fault, Duration::from_secs(1));
             socket.write_all(b" ")?;
         }
         socket.write_all(&answer)

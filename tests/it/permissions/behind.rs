@@ -19,7 +19,10 @@ use super::{connect, methods, short};
 use crate::kit::connection::{Call, Connection};
 use crate::kit::gateway::{PASSWORD, call, change, denies, enable, key, login};
 use crate::kit::peers::SHORT_TIMEOUTS;
-use crate::kit::{Cluster, Dkv, Member, await_cluster, eventually, free_port, initial_cluster, parse};
+use crate::kit::{
+    Cluster, Dkv, Member, Purpose, await_cluster, delay_async, eventually, eventually_async, free_port,
+    initial_cluster, parse,
+};
 
 /// A key that the user `app` may not read.
 const SECRET: &str = "secret";
@@ -308,16 +311,22 @@ async fn a_member_that_resumes_from_a_pause_denies_the_calls_that_have_waited() 
 
     paused.signal("-STOP");
     // A shorter pause counts as a lag.
-    tokio::time::sleep(Duration::from_secs(2)).await;
+    delay_async(Purpose::Fault, Duration::from_secs(2)).await;
     other.await_ready();
     enable(other);
+    // An acknowledgement may be waiting already. It is shorter than a request.
+    let unread_before = paused.unread_bytes().into_iter().max().unwrap_or(0);
     let paths = ["/etcdserverpb.KV/Range", "/etcdserverpb.Maintenance/Snapshot"].into_iter().cycle();
     let mut calls = Vec::new();
     for (connection, path) in connections.iter().zip(paths) {
         calls.push((path, begin(connection, path).await));
     }
     // The requests must be in the member's sockets when it resumes.
-    tokio::time::sleep(Duration::from_millis(300)).await;
+    let have_arrived = async || {
+        let unread = paused.unread_bytes();
+        unread.iter().filter(|bytes| **bytes > unread_before).count() == connections.len()
+    };
+    eventually_async("the requests in the member's sockets", have_arrived).await;
     paused.signal("-CONT");
     for (path, call) in calls {
         assert_denied(path, call).await;

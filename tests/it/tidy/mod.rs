@@ -4,6 +4,7 @@
 mod imports;
 mod kit;
 mod processes;
+mod sleeps;
 mod statements;
 
 use std::fs;

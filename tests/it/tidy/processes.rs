@@ -3,7 +3,7 @@
 use super::{files, library};
 
 /// The folders of all tests that `cargo test` runs.
-const TESTS: &[&str] = &["tests/it", "models/tests", "proofs/tests", "proofs/conformance/tests"];
+pub(super) const TESTS: &[&str] = &["tests/it", "models/tests", "proofs/tests", "proofs/conformance/tests"];
 
 /// The code that runs in a member.
 const MEMBER: &[&str] = &[

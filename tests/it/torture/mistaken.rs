@@ -18,6 +18,7 @@ use dkv::raft::Raft;
 
 use super::bugs::{Bug, Injected, inject_everywhere};
 use crate::kit::programs;
+use crate::kit::{Purpose, delay};
 
 /// The environment variables with the name of the bug and the member's arguments.
 const BUG: &str = "PLANTED_MISTAKE";
@@ -60,7 +61,7 @@ fn serves_with_a_mistake() {
         // By the time of this call the cluster has added the spare, but has had no packet from it.
         serve_by::<Raft, _>(arguments, move |directory| {
             if is_spare {
-                thread::sleep(SLOW_START);
+                delay(Purpose::Fault, SLOW_START);
             }
             directory
         })
@@ -114,7 +115,7 @@ impl LyingDisk {
         thread::spawn(move || {
             while Arc::strong_count(&writes) > 1 || !lock(&writes).waiting.is_empty() {
                 lock(&writes).catch_up(Instant::now()).expect("the write succeeds");
-                thread::sleep(DELAY / 10);
+                delay(Purpose::Fault, DELAY / 10);
             }
         });
         LyingFile::Log(log)

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use dkv::api::messages::PutRequest;
 use dkv::api::proto::{LeaseGrantRequest, LeaseRevokeRequest};
-use tokio::time::{Instant, sleep};
+use tokio::time::timeout;
 
 use super::*;
 use crate::kit::Member;
@@ -90,10 +90,7 @@ async fn a_client_that_does_not_read_cannot_keep_the_previous_values() {
     let mut stream = Connection::to(&member).await.watch().await;
     stream.create(with_previous(0, false)).await;
     delete_prefix(&connection).await;
-    let deadline = Instant::now() + Duration::from_secs(120);
-    while member.metric(STREAMS) > 0 {
-        assert!(Instant::now() < deadline, "the stream stays open");
-        sleep(Duration::from_millis(500)).await;
-    }
+    let ended = member.await_metric(STREAMS, |count| count == 0);
+    timeout(Duration::from_secs(120), ended).await.expect("the stream ends");
     assert_reset(stream.try_next().await, h2::Reason::INTERNAL_ERROR);
 }

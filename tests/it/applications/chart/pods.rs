@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
-use std::{env, fs, thread};
+use std::{env, fs};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::{Value, json};
@@ -19,7 +19,7 @@ use super::super::deployment::text;
 use crate::kit::cases::root;
 use crate::kit::documents::recipe;
 use crate::kit::programs::{has_all, installed};
-use crate::kit::{DKV, Process, eventually, free_port, isolated, parse, path_with_dkv, run};
+use crate::kit::{DKV, Process, Purpose, delay, eventually, free_port, isolated, parse, path_with_dkv, run};
 
 const NAMESPACE: &str = "/api/v1/namespaces/default";
 const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
@@ -283,7 +283,7 @@ impl Pods {
     pub(super) fn until<T>(&mut self, goal: &str, mut attempt: impl FnMut(&Pods) -> Result<T, String>) -> T {
         eventually(goal, || {
             // Each round starts several programs.
-            thread::sleep(Duration::from_millis(400));
+            delay(Purpose::Pacing, Duration::from_millis(400));
             self.sync()?;
             attempt(self)
         })

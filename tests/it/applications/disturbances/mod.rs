@@ -14,9 +14,9 @@ use std::{env, thread};
 use self::Step::*;
 use self::clients::{Client, Clients, KEY, LEASE_TTL, Losses};
 use self::members::{Members, Setup, System, TOKEN_TTL};
-use crate::kit::Process;
 use crate::kit::etcd::comparable_etcd;
 use crate::kit::programs::{has, installed};
+use crate::kit::{Process, Purpose, delay};
 
 /// The clients that one race can cost etcd: a leader, its successor and their observer.
 const MAX_LOSSES_OF_ETCD: usize = 3;
@@ -59,7 +59,7 @@ fn disturb(step: Step, members: &mut Members, clients: &mut Clients) {
         ReturnAlone(seconds) => {
             members.processes.iter_mut().for_each(Process::kill);
             members.restart(0..1);
-            thread::sleep(Duration::from_secs(seconds));
+            delay(Purpose::Fault, Duration::from_secs(seconds));
             members.restart(others);
         }
         LoseQuorum => {
@@ -80,7 +80,7 @@ fn disturb(step: Step, members: &mut Members, clients: &mut Clients) {
             }
         }
         AwaitRenewals => clients.await_renewals(),
-        OutliveLeases => thread::sleep(Duration::from_secs(LEASE_TTL + 5)),
+        OutliveLeases => delay(Purpose::Subject, Duration::from_secs(LEASE_TTL + 5)),
     }
     // Two watchers end by design: etcd3gw never reconnects, and etcdctl asks to be ended if there is no leader.
     let ended = match step {

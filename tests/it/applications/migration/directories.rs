@@ -2,15 +2,14 @@
 
 use std::fs;
 use std::path::Path;
-use std::thread;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use serde_json::Value;
 
 use super::{Server, dkv, events, fails, has_temporary_store, program, scratch, succeeds};
 use crate::kit::{
-    Fault, Member, Process, change_file, despite, eventually, free_address, isolated, parse, read_files, run,
-    run_in,
+    Fault, Member, Process, Purpose, change_file, delay, despite, eventually, free_address, isolated, parse,
+    poll, read_files, run, run_in,
 };
 
 fn etcd_files(data: &Path) -> [Vec<(String, Vec<u8>)>; 2] {
@@ -239,10 +238,10 @@ fn a_conversion_survives_a_kill_at_any_time() {
         shell(directory, "rm -rf data/dkv data/MOVED-TO-DKV.txt");
         let line = format!("serve --data-dir data --listen-client-urls {}", etcd.address);
         let mut process = Process::start("dkv", &mut dkv(directory, &line));
-        while !data.join("dkv").exists() {
+        poll(Duration::from_millis(1), "the conversion", || {
             process.assert_running();
-            thread::sleep(Duration::from_millis(1));
-        }
+            data.join("dkv").exists()
+        });
         process
     };
     let mut whole = begin();
@@ -254,7 +253,7 @@ fn a_conversion_survives_a_kill_at_any_time() {
     let mut interrupted = 0;
     for kill in 0..KILLS {
         let mut process = begin();
-        thread::sleep(duration * kill / KILLS);
+        delay(Purpose::Fault, duration * kill / KILLS);
         process.kill();
         interrupted += u32::from(!data.join("dkv/.from-etcd").exists());
         let server = Server::dkv(directory, "data", "");

@@ -14,7 +14,7 @@ use super::super::objects::{CONFIG_MAPS, Version, create, version, versions};
 use super::kubernetes::{assert_kept, objects};
 use super::succeeds;
 use crate::kit::programs::{has_all, installed};
-use crate::kit::{Process, eventually, parse};
+use crate::kit::{Process, Purpose, delay, eventually, parse};
 
 /// The store serves the watches of ConfigMaps. An API server's cache serves those of Secrets.
 const COLLECTIONS: [&str; 2] = [CONFIG_MAPS, SECRETS];
@@ -84,7 +84,7 @@ impl Load {
         let thread = thread::spawn(move || {
             while let Some(state) = shared.upgrade() {
                 state.lock().expect("the test has not failed").run_round();
-                thread::sleep(PAUSE);
+                delay(Purpose::Pacing, PAUSE);
             }
         });
         Load { state, thread }
