@@ -3,17 +3,13 @@
 use std::fs;
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Output, Stdio};
-use std::sync::{Mutex, PoisonError};
 
 use serde_json::Value;
 
 use crate::kit::etcd::etcd_version;
 use crate::kit::programs::{kill, program};
 use crate::kit::releases::assert_keys_remain;
-use crate::kit::{DKV, Scratch, dkv, free_port, parse, succeed};
-
-/// Runs of `dkv bench large` would race for the same ports.
-static PORTS: Mutex<()> = Mutex::new(());
+use crate::kit::{DKV, Scratch, dkv, free_port, parse, succeed, take_turn};
 
 fn new_scratch() -> Scratch {
     Scratch::new(&format!("bench-{}", free_port()))
@@ -21,7 +17,8 @@ fn new_scratch() -> Scratch {
 
 /// Runs a benchmark through `run`, and checks that no data is left.
 fn bench<T>(arguments: &str, run: impl FnOnce(&mut Command) -> T) -> T {
-    let _ports = arguments.starts_with("large").then(|| PORTS.lock().unwrap_or_else(PoisonError::into_inner));
+    // Two runs of `dkv bench large` would race for the same ports.
+    let _ports = arguments.starts_with("large").then(|| take_turn("bench-large"));
     let directory = new_scratch();
     let result = run(dkv(&["bench"]).args(arguments.split(' ')).arg("--directory").arg(directory.path()));
     fs::remove_dir(directory.path())

@@ -1,7 +1,6 @@
 //! Runs the command-line client and `etcdctl` against `dkv up`.
 
 use std::process::{self, Stdio};
-use std::sync::Mutex;
 use std::time::Duration;
 use std::{env, fs};
 
@@ -11,7 +10,8 @@ use crate::kit::cases::size;
 use crate::kit::programs::{has, kill, program};
 use crate::kit::releases::assert_keys_remain;
 use crate::kit::{
-    DKV, Purpose, Up, cluster_ports, delay, dkv, eventually, output_with_input, succeed, wait_while,
+    DKV, Purpose, Up, cluster_ports, delay, dkv, eventually, output_with_input, succeed, take_turn,
+    wait_while,
 };
 
 #[test]
@@ -69,7 +69,7 @@ fn etcdctl_finds_every_member_by_one() {
 }
 
 /// Two comparisons would race for the same ports.
-static COMPARISON_PORTS: Mutex<()> = Mutex::new(());
+const COMPARISON_PORTS: &str = "bench-compare";
 
 #[test]
 #[ignore = "slow"]
@@ -77,7 +77,7 @@ fn one_command_compares_dkv_with_etcd() {
     if !has("etcd") {
         return;
     }
-    let _ports = COMPARISON_PORTS.lock();
+    let _ports = take_turn(COMPARISON_PORTS);
     let data = env::temp_dir().join(format!("dkv-compare-{}", process::id()));
     let mut compare = program(DKV);
     let plot = data.join("plot.svg");
@@ -112,7 +112,7 @@ fn the_comparison_counts_the_work_of_a_baseline_too() {
     if !has("etcd") {
         return;
     }
-    let _ports = COMPARISON_PORTS.lock();
+    let _ports = take_turn(COMPARISON_PORTS);
     let data = env::temp_dir().join(format!("dkv-baseline-{}", process::id()));
     let dkv = DKV;
     let mut compare = program(dkv);

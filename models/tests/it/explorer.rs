@@ -3,11 +3,11 @@
 //! Without Chromium and its driver, the browser tests print a notice and are skipped. They fail if `CI` is
 //! set.
 
+use std::fs::File;
 use std::io::{BufRead, BufReader};
 use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use dkv_models::actors::{CONVERGES, NEVER_LOST, REFINES};
@@ -22,6 +22,7 @@ use serde_json::Value;
 use crate::kit::browser::{Browser, PAGE_TIMEOUT};
 use crate::kit::guard::Guard;
 use crate::kit::http::http;
+use crate::kit::turns::take_turn;
 
 /// A bug, the configuration that shows it, and the property that it breaks.
 const BUG: &str = "vote-not-written";
@@ -29,9 +30,8 @@ const CONFIGURATION: &str = "quick-election";
 const PROPERTY: &str = "vote_stability";
 
 /// Runs the tests one at a time, because two of them could otherwise choose the same free port.
-fn run_alone() -> MutexGuard<'static, ()> {
-    static TURN: Mutex<()> = Mutex::new(());
-    TURN.lock().unwrap_or_else(PoisonError::into_inner)
+fn run_alone() -> File {
+    take_turn("explorer")
 }
 
 /// A port that is free at this moment.

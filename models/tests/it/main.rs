@@ -49,6 +49,7 @@ mod kit {
     pub(crate) mod guard;
     pub(crate) mod http;
     pub(crate) mod programs;
+    pub(crate) mod turns;
     pub(crate) mod wait;
 }
 

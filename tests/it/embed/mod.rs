@@ -208,7 +208,6 @@ async fn a_stopped_member_leaves_no_port_thread_or_file() {
     if !has("etcdctl") {
         return;
     }
-    // Ports are unique only within one process, so this one chooses them.
     const ADDRESSES: &str = "EMBED_TEST_ADDRESSES";
     let Ok(addresses) = env::var(ADDRESSES) else {
         let mut test = std::process::Command::new(env::current_exe().expect("the test has a path"));

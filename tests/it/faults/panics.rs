@@ -146,7 +146,6 @@ async fn keep_disturbing(address: &str) -> ! {
 fn run_in_own_process(directory: &Path, victim: usize) -> String {
     let mut test = Command::new(env::current_exe().expect("the test has a path"));
     test.args(["--exact", "--nocapture", thread::current().name().expect("a test's thread has its name")]);
-    // Ports are unique only within one process, so this one chooses them.
     test.env(SETUP, format!("{} {} {victim}", free_address(), free_address()));
     let output = succeed(test.current_dir(directory));
     assert!(output.contains(" 1 passed;"), "{output}");

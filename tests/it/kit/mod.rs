@@ -19,7 +19,7 @@
 //! | package | files |
 //! |---|---|
 //! | `proofs` | `programs`, `wait` |
-//! | `models` | `browser`, `cases`, `guard`, `http`, `programs`, `wait` |
+//! | `models` | `browser`, `cases`, `guard`, `http`, `programs`, `turns`, `wait` |
 //! | `tests/mutants` | `cases`, `documents` |
 
 pub(crate) mod backups;
@@ -55,6 +55,7 @@ pub(crate) mod requests;
 mod scratch;
 pub(crate) mod sequential_store;
 mod small_disk;
+mod turns;
 mod up;
 mod wait;
 mod wait_async;
@@ -78,6 +79,7 @@ pub(crate) use self::process::Process;
 pub(crate) use self::readiness::{await_cluster, await_latest_level, await_ready};
 pub(crate) use self::scratch::{Scratch, change_file, copy_files, read_files};
 pub(crate) use self::small_disk::SmallDisk;
+pub(crate) use self::turns::take_turn;
 pub(crate) use self::up::Up;
 pub(crate) use self::wait::{OFTEN, SELDOM, TIMEOUT, eventually, poll, wait_while};
 pub(crate) use self::wait_async::eventually_async;

@@ -3,10 +3,10 @@
 use std::fmt::Display;
 use std::net::TcpStream;
 use std::ops::Range;
+use std::os::unix::fs::FileExt;
 use std::process;
-use std::sync::atomic::{AtomicU32, Ordering};
 
-use super::eventually_async;
+use super::{eventually_async, take_turn};
 
 /// Browsers refuse to connect to the ports of some other protocols. This is the highest of them.
 pub(crate) const LAST_BLOCKED_PORT: u32 = 10_080;
@@ -15,15 +15,26 @@ pub(crate) const LAST_BLOCKED_PORT: u32 = 10_080;
 const PORTS: Range<u32> = 10_100..22_000;
 const _: () = assert!(PORTS.start > LAST_BLOCKED_PORT, "a test may open any of its ports in a browser");
 
-/// The first of `count` ports that are unused, and that no other test of this process gets.
+/// The first of the next `count` ports. All test processes of a checkout share the counter, which wraps around.
+fn next_ports(count: u32) -> u32 {
+    let counter = take_turn("ports");
+    let mut bytes = [0; 4];
+    let given = match counter.read_exact_at(&mut bytes, 0) {
+        Ok(()) => u32::from_le_bytes(bytes),
+        // The file is new. The counters of two checkouts start far apart.
+        Err(_) => process::id().wrapping_mul(997),
+    };
+    let offset = given % (PORTS.end - PORTS.start);
+    counter.write_all_at(&(offset + count).to_le_bytes(), 0).expect("the counter is writable");
+    PORTS.start + offset
+}
+
+/// The first of `count` ports that are unused, and that no other test gets.
 fn free_ports(count: u32) -> u16 {
-    static GIVEN: AtomicU32 = AtomicU32::new(0);
     // A listener would be the wrong probe: a process that another test is starting could inherit it for a moment.
     let is_free = |port: u32| port < PORTS.end && TcpStream::connect(("127.0.0.1", port as u16)).is_err();
     loop {
-        // Processes with adjacent ids start far apart.
-        let offset = process::id() * 997 + GIVEN.fetch_add(count, Ordering::Relaxed);
-        let first = PORTS.start + offset % (PORTS.end - PORTS.start);
+        let first = next_ports(count);
         if (first..first + count).all(is_free) {
             return first as u16;
         }

@@ -6,7 +6,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::process::Command;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use std::{env, fs};
 
@@ -19,16 +18,15 @@ use super::super::deployment::text;
 use crate::kit::cases::root;
 use crate::kit::documents::recipe;
 use crate::kit::programs::{has_all, installed};
-use crate::kit::{DKV, Process, Purpose, delay, eventually, free_port, isolated, parse, path_with_dkv, run};
+use crate::kit::{
+    DKV, Process, Purpose, delay, eventually, free_port, isolated, parse, path_with_dkv, run, take_turn,
+};
 
 const NAMESPACE: &str = "/api/v1/namespaces/default";
 const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 
 /// The image in the manifest of release 0.1.2. `DKV_OLD_RELEASE` names its program; without it, this build runs.
 const OLD_IMAGE: &str = "dkv:local";
-
-/// Several control planes that start at once miss their deadlines on a small machine.
-static TURN: Mutex<()> = Mutex::new(());
 
 pub(super) fn items(list: &Value) -> &[Value] {
     list.as_array().map_or(&[], Vec::as_slice)
@@ -56,7 +54,7 @@ pub(super) struct Pods {
     path: String,
     control_plane: ControlPlane,
     cluster: Cluster,
-    _turn: MutexGuard<'static, ()>,
+    _turn: fs::File,
 }
 
 impl Pods {
@@ -69,7 +67,8 @@ impl Pods {
             installed("kubectl")?.display(),
             path_with_dkv()
         );
-        let turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+        // Several control planes that start at once miss their deadlines on a small machine.
+        let turn = take_turn("chart");
         let cluster = Cluster::start(name);
         let control_plane = ControlPlane::start(&kubernetes.join("bin"), &cluster);
         let ports = [(); 3].map(|()| free_port());
