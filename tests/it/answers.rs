@@ -22,7 +22,7 @@ async fn put_all(member: &Channel) {
 }
 
 #[tokio::test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 async fn what_a_deletion_returns_comes_through_every_member() {
     let cluster = Cluster::new("answers");
     let members = cluster.start_steady_members([&[]; 3]);

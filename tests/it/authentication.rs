@@ -92,7 +92,7 @@ fn every_member_enforces_the_accounts() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn every_group_enforces_the_accounts() {
     let mut cluster = Cluster::start("sharded-authentication", 3, "--shards 2");
     let tokens = enable(cluster.member(0));
@@ -105,7 +105,7 @@ fn every_group_enforces_the_accounts() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_new_member_serves_no_keys_from_before_authentication() {
     let dkv = Dkv::new("authentication-join");
     let peers = [("a", free_port()), ("b", free_port())];

@@ -43,7 +43,7 @@ fn failure(arguments: &str) -> [String; 2] {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn the_large_benchmark_runs_all_phases() {
     // A key and its value take 4096 bytes.
     let sizes = "--data-bytes 768KiB --first-bytes 512KiB --value-bytes 4052 --delete-bytes 256KiB";
@@ -76,7 +76,7 @@ fn the_large_benchmark_runs_all_phases() {
 const KUBERNETES: &str = "large --data-bytes 1MiB --value-bytes 4052 --phases kubernetes --update-seconds 1";
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn the_large_benchmark_compares_each_engine_with_etcd() {
     if etcd_version().is_none() {
         return;
@@ -102,7 +102,7 @@ fn the_large_benchmark_compares_each_engine_with_etcd() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn the_large_benchmark_reports_a_refused_phase_and_goes_on() {
     // The fill is one transaction, which takes the store beyond its quota.
     let arguments = "large --data-bytes 64KiB --value-bytes 4052 --phases update,keys --update-seconds 1 --settle-seconds 1";
@@ -116,7 +116,7 @@ fn the_large_benchmark_reports_a_refused_phase_and_goes_on() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn the_large_benchmark_fails_if_a_member_exceeds_its_memory() {
     let [output, errors] = failure("large --engine fjall --data-bytes 1MiB --memory-bytes 1MiB --json");
     assert!(errors.contains("MiB of memory, and the limit is 1 MiB"), "{errors}");
@@ -124,7 +124,7 @@ fn the_large_benchmark_fails_if_a_member_exceeds_its_memory() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn the_large_benchmark_refuses_more_data_than_the_disk_holds() {
     let [_, errors] = failure("large --data-bytes 1048576GiB");
     assert!(errors.contains("MiB free, and the benchmark needs"), "{errors}");
@@ -144,7 +144,7 @@ fn an_interrupted_large_benchmark_removes_its_data() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn the_engine_benchmark_measures_and_draws_every_figure() {
     let plots = new_scratch();
     let report =

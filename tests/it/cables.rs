@@ -111,7 +111,7 @@ fn leader() -> usize {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_leader_whose_cable_is_pulled_serves_nothing_stale_and_follows_when_it_is_back() {
     let Some(network) = Network::new() else { return };
     let scratch = Scratch::new("cables");

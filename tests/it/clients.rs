@@ -72,7 +72,7 @@ fn etcdctl_finds_every_member_by_one() {
 const COMPARISON_PORTS: &str = "bench-compare";
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn one_command_compares_dkv_with_etcd() {
     if !has("etcd") {
         return;
@@ -107,7 +107,7 @@ fn one_command_compares_dkv_with_etcd() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn the_comparison_counts_the_work_of_a_baseline_too() {
     if !has("etcd") {
         return;

@@ -114,7 +114,7 @@ fn the_member_that_differs_raises_the_alarm_and_stops_serving() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_corrupt_replica_of_a_data_group_raises_the_alarm_of_its_member() {
     let dkv = Dkv::new("corruption-sharded");
     let [a, _b, c] = damaged(&dkv, "--shards 2 --experimental-corrupt-check-time 1ms");
@@ -132,7 +132,7 @@ fn a_compaction_causes_a_check() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn load_compaction_lag_mixed_engines_and_a_restore_raise_no_alarm() {
     let dkv = Dkv::new("corruption-healthy");
     let ports = three_ports();
@@ -168,7 +168,7 @@ fn load_compaction_lag_mixed_engines_and_a_restore_raise_no_alarm() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn moving_slots_raise_no_alarm() {
     let dkv = Dkv::new("corruption-moves");
     let members = trio(&dkv, three_ports(), |_| format!("{OFTEN} --shards 2"));

@@ -228,7 +228,7 @@ fn a_torn_batch_is_cut_off_and_nothing_else() {
 
 /// Reading a log while its member writes to it never reports corruption.
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_log_is_read_beside_its_member() {
     let up = Up::start("beside");
     let place = up.data.join("n1");

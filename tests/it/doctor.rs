@@ -179,7 +179,7 @@ fn a_foreign_directory_is_recognized() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_member_that_is_behind_or_comes_with_a_copy_is_stale() {
     let cluster = Cluster::new("doctor-stale");
     drop(cluster.start_member(2, &[0, 1]));
@@ -231,7 +231,7 @@ fn the_directory_of_a_removed_member_is_recognized() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_full_disk_is_found_by_its_member_and_by_its_directory() {
     let Some(disk) = SmallDisk::new(52) else {
         return;
@@ -257,7 +257,7 @@ fn a_full_disk_is_found_by_its_member_and_by_its_directory() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn one_full_disk_of_three_stops_nobody() {
     let Some(disk) = SmallDisk::new(52) else {
         return;
@@ -319,7 +319,7 @@ fn a_lost_quorum_is_told_from_members_that_do_not_answer() {
 
 /// No member is lost. An operator who forced a new cluster from this member would only create a third cluster.
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn members_that_run_as_another_cluster_are_no_lost_quorum() {
     let cluster = Cluster::new("doctor-elsewhere");
     let mut a = cluster.start_member(0, &[1, 2]);

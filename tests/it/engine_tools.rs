@@ -145,7 +145,7 @@ fn a_store_that_does_not_open_is_reported_before_the_first_checkpoint() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_member_on_disk_can_be_recovered() {
     on_disk(|engine, directory| {
         let member = start(directory, &["--engine", engine]);
@@ -179,7 +179,7 @@ fn the_engine_can_come_from_the_file_and_the_environment() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn up_gives_each_member_its_engine_and_converts() {
     let engines = |up: &Up| {
         let engine = |endpoint: &String| {

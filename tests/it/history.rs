@@ -151,7 +151,7 @@ async fn history_survives_a_restart_from_the_log_and_from_a_snapshot() {
 }
 
 #[tokio::test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 async fn a_lagging_follower_gets_the_history_in_a_snapshot() {
     let cluster = Cluster::new("history-lagging");
     let [a, b, c] = start_all(&cluster);
@@ -235,7 +235,7 @@ async fn without_automatic_compaction_history_fills_the_quota_until_it_is_compac
 
 /// The sweep that frees the memory applies no entry, but it must still wake a waiting put.
 #[tokio::test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 async fn a_put_that_waits_for_a_compaction_goes_on_after_the_sweep() {
     let scratch = Scratch::new("history-sweep");
     let member = Member::alone(scratch.path(), &[QUOTA]);
@@ -248,7 +248,7 @@ async fn a_put_that_waits_for_a_compaction_goes_on_after_the_sweep() {
 }
 
 #[tokio::test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 async fn by_default_history_gives_way_to_live_keys() {
     let scratch = Scratch::new("history-default");
     let member = Member::alone(scratch.path(), &[QUOTA]);
@@ -316,7 +316,7 @@ async fn read_in_chunks(member: &Member, request: RangeRequest) -> Result<(Range
 }
 
 #[tokio::test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 async fn ranges_and_their_streams_skip_the_keys_of_other_revisions() {
     let scratch = Scratch::new("history-stream");
     let member = Member::alone(scratch.path(), &[]);

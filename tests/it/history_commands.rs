@@ -44,7 +44,7 @@ fn a_watch_ends_well_when_its_output_is_closed() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_watch_and_a_keep_alive_outlive_their_member() {
     let mut cluster = Cluster::start("watch-failover", 3, "");
     let id = cluster.grant(15);

@@ -146,7 +146,7 @@ fn mutate(random: &mut Random, valid: &[Vec<u8>]) -> Vec<u8> {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn nobody_can_harm_a_server_or_its_clients() {
     let target = Target::start("hostile", &[]);
     target.assert_healthy("at the start");
@@ -259,7 +259,7 @@ async fn hello(certificates: &Path) -> Vec<u8> {
 
 /// A TLS handshake costs the server much more than the client that starts it.
 #[tokio::test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 async fn handshakes_that_do_not_end_harm_nobody() {
     let target = Target::start("hostile-tls", &["--tls"]);
     let hello = hello(&target.up.data.join("certs")).await;

@@ -40,7 +40,7 @@ fn seeds_bootstrap_a_cluster_that_others_join_once_that_is_allowed() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_bootstrap_waits_for_all_seeds_and_survives_a_restart() {
     let dkv = Dkv::new("joining-waits");
     let ports = [(); 2].map(|()| free_port());
@@ -55,7 +55,7 @@ fn a_bootstrap_waits_for_all_seeds_and_survives_a_restart() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn members_find_each_other_after_all_have_moved() {
     let dkv = Dkv::new("joining-moved");
     let old = bootstrap(&dkv, "--shards 2");
@@ -71,7 +71,7 @@ fn members_find_each_other_after_all_have_moved() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_joiner_keeps_its_ports_and_can_correct_its_address() {
     let dkv = Dkv::new("joining-ports");
     let peer = free_port();
@@ -96,7 +96,7 @@ fn a_joiner_keeps_its_ports_and_can_correct_its_address() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_spare_takes_the_vote_and_the_replicas_of_a_dead_member() {
     let dkv = Dkv::new("joining-sharded");
     dkv.succeed("cert all=127.0.0.1");
@@ -121,7 +121,7 @@ fn a_spare_takes_the_vote_and_the_replicas_of_a_dead_member() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn only_a_lost_member_of_the_same_cluster_is_replaced() {
     let dkv = Dkv::new("joining-replace");
     let ports = three_ports();

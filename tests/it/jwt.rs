@@ -78,7 +78,7 @@ fn a_token_holds_for_its_algorithm_cluster_password_and_time() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn keys_of_openssl_sign_and_verify() {
     if !has("openssl") {
         return;

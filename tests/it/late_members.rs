@@ -41,7 +41,7 @@ fn a_quorum_has_leases_watches_and_users_once_it_is_ready() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_quorum_of_a_sharded_cluster_reaches_the_latest_level() {
     let dkv = Dkv::new("late-sharded");
     let ports = three_ports();
@@ -54,7 +54,7 @@ fn a_quorum_of_a_sharded_cluster_reaches_the_latest_level() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_quorum_that_is_restored_from_level_1_reaches_the_latest_level() {
     let dkv = Dkv::new("late-restored");
     let source = dkv.serve("source", &(initial_cluster(&[("source", free_port())]) + " --max-level 1"), &[]);

@@ -123,7 +123,7 @@ fn keep_alive_waits_for_the_first_leader_after_a_restart() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn the_remaining_time_survives_a_new_leader_and_a_restart_of_all_members() {
     let mut cluster = Cluster::start("lease-remaining", 3, "");
     let sent = Instant::now();

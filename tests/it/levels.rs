@@ -115,7 +115,7 @@ fn formats(dkv: &Dkv, name: &str) -> Formats {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_rolling_restart_under_load_raises_the_level_with_the_last_member() {
     let dkv = &Dkv::new("levels-rolling");
     let cluster = three_members();
@@ -162,7 +162,7 @@ fn a_rolling_restart_under_load_raises_the_level_with_the_last_member() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_stopped_member_holds_the_level() {
     let dkv = Dkv::new("levels-stopped");
     let cluster = three_members();
@@ -180,7 +180,7 @@ fn a_stopped_member_holds_the_level() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_learner_holds_the_level() {
     let dkv = Dkv::new("levels-learner");
     let ports = [("a", free_port()), ("b", free_port())];
@@ -248,7 +248,7 @@ fn formats_change_and_history_begins_at_the_raise() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn one_member_holds_all_groups_at_level_2() {
     let dkv = Dkv::new("levels-second");
     let cluster = three_members() + " --shards 2";

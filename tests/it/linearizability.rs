@@ -107,7 +107,7 @@ fn the_values_of_a_key_are_judged_exactly() {
 /// With transactions on two keys, the revision check raises no false alarm. The test counts the violations that it
 /// misses.
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn revisions_are_judged_exactly_if_every_outcome_is_known() {
     let tally =
         compare_with_brute_force(drafts(true), |history, start| Ok(check_revisions(history, start).is_err()));
@@ -116,7 +116,7 @@ fn revisions_are_judged_exactly_if_every_outcome_is_known() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn both_checks_convict_nearly_all_that_is_wrong() {
     for several_keys in [false, true] {
         let tally = compare_with_brute_force(drafts(several_keys), |history, start| {

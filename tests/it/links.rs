@@ -147,7 +147,7 @@ fn json_line(output: &str) -> Value {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_cut_with_a_conflict_and_a_compaction_heals() {
     let scratch = Scratch::new("links-cut");
     let [mut eu, us] =
@@ -187,7 +187,7 @@ fn a_cut_with_a_conflict_and_a_compaction_heals() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn links_outlast_the_leader_of_a_cluster_over_two_regions() {
     let scratch = Scratch::new("links-leader");
     let cluster = ["a", "b", "c"].map(|name| format!("{name}=127.0.0.1:{}", free_port())).join(",");
@@ -294,7 +294,7 @@ fn a_link_uses_tls_and_checks_both_certificates() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn links_that_cannot_work_are_refused() {
     let scratch = Scratch::new("links-refused");
     let clusters = [("eu", ""), ("us", ""), ("sharded", "--shards 1"), ("old", "--max-level 1")];

@@ -116,7 +116,7 @@ fn stop(mut process: Process) {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn commands_log_in_and_renew_their_tokens() {
     let Some(shell) = Shell::new("commands") else { return };
     let (server, at) = shell.serve("one", "--auth-token-ttl 2 --log-level debug");
@@ -177,7 +177,7 @@ fn incomplete_credentials_are_refused_without_being_shown() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_sharded_cluster_restarts_and_serves_its_users() {
     let Some(shell) = Shell::new("shards") else { return };
     let ports = format!("--ports {}", cluster_ports());
@@ -199,7 +199,7 @@ fn a_sharded_cluster_restarts_and_serves_its_users() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn links_log_in_to_the_other_cluster() {
     let Some(shell) = Shell::new("links") else { return };
     let (up, eu) = shell.up(&format!("--ports {}", cluster_ports()));
@@ -232,7 +232,7 @@ fn links_log_in_to_the_other_cluster() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn regions_are_linked_again_after_a_restart() {
     let Some(shell) = Shell::new("regions") else { return };
     let flags = &format!("--regions eu,us --rtt eu-us=0 --nodes 1 --ports {}", cluster_ports());
@@ -246,7 +246,7 @@ fn regions_are_linked_again_after_a_restart() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn the_first_login_needs_no_quorum() {
     let Some(shell) = Shell::new("quorum") else { return };
     let [a, b, at, other] = [(); 4].map(|()| free_address());
@@ -261,7 +261,7 @@ fn the_first_login_needs_no_quorum() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_certificate_names_the_user_of_a_client_and_of_a_link() {
     let Some(shell) = Shell::new("certificates") else { return };
     shell.succeeds("cert member=127.0.0.1 --directory certs");

@@ -72,7 +72,7 @@ fn etcdctl_looks_after_members() {
 
 /// Every member serves a write to a read that requires its revision. A read that requires a future revision waits.
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_read_names_what_it_has_to_see() {
     let up = Up::start("levels");
     let get = |endpoint: &str, arguments: &[&str]| {

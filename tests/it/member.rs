@@ -21,7 +21,7 @@ use crate::kit::{
 
 /// A member that restarts with less than it has acknowledged is refused, and exits. The others keep serving.
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_member_that_lost_its_directory_is_noticed_and_refused() {
     let scratch = Scratch::new("lost");
     let path = |name: &str| scratch.join(name);
@@ -113,14 +113,14 @@ fn assert_hot_copy_is_refused(name: &str, leader: &str) {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_copy_of_a_running_follower_is_refused_after_all_have_stopped() {
     assert_hot_copy_is_refused("copied-follower", "a");
 }
 
 /// A leader acknowledges no entries to its peers, but it counts its own log toward a commit.
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_copy_of_a_running_leader_is_refused_after_all_have_stopped() {
     assert_hot_copy_is_refused("copied-leader", "c");
 }
@@ -153,7 +153,7 @@ fn a_copy_that_is_refused_late_is_refused_again() {
 
 /// A paused member accepts connections and requests, but never responds. A client with further endpoints skips it.
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_member_that_stands_still_is_passed_over() {
     let cluster = Cluster::new("stands-still");
     let members = [0, 1, 2].map(|member| cluster.start_member(member, &[0, 1, 2]));
@@ -190,7 +190,7 @@ fn a_leader_that_is_told_to_stop_hands_over_first() {
 /// A peer with protocol version 2 knows only packets, and would close the connection on any other frame. Only a peer
 /// with version 3 gets the frame with the log position, which starts with 0xff.
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_leader_says_what_it_holds_to_members_that_understand_it() {
     let cluster = Cluster::new("earlier-version");
     let listener = TcpListener::bind(("127.0.0.1", cluster.ports[2].peer)).expect("the peer port is free");
@@ -298,7 +298,7 @@ fn nobody_founds_a_cluster_where_another_one_is() {
 
 /// Both members have the same cluster flags, but their stores would differ forever.
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn members_that_begin_with_a_backup_and_with_nothing_do_not_mix() {
     let scratch = Scratch::new("mixed");
     let path = |name: &str| scratch.join(name).to_str().expect("the path is UTF-8").to_owned();
@@ -404,7 +404,7 @@ fn a_member_reads_its_settings_from_a_file() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_full_disk_refuses_writes_at_once_and_takes_them_when_there_is_room() {
     let Some(disk) = SmallDisk::new(52) else {
         return;
@@ -471,7 +471,7 @@ fn record_and_replay(name: &str, port: u16, file: &Path, arguments: &[&str]) -> 
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_recording_ends_where_it_must_and_the_member_goes_on() {
     let scratch = Scratch::new("short-recording");
     let output =

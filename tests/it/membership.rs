@@ -198,7 +198,7 @@ fn load(members: Arc<Mutex<Vec<String>>>) -> (Vec<String>, Vec<String>) {
 
 /// No initial member remains at the end, and no acknowledged write is lost.
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn all_members_are_replaced_one_by_one_under_load() {
     let mut cluster = Cluster::start("replaced");
     let addresses =
@@ -285,7 +285,7 @@ fn a_member_whose_directory_is_lost_is_replaced() {
 
 /// Follows etcd's documented procedure. Each refusal has etcd's message.
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn etcdctl_changes_the_members() {
     if !has("etcdctl") {
         return;

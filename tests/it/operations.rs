@@ -34,7 +34,7 @@ fn spawn_member(name: &str, address: &str, flags: &[String]) -> Member {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_cluster_speaks_tls_with_clients_that_have_a_certificate() {
     let up = Up::start_with("tls", &["--tls"]);
     assert_eq!(up.dkv(&["put", "secret", "1"]), "OK\n");
@@ -120,7 +120,7 @@ fn nobody_joins_without_a_certificate_of_the_members() {
 
 /// A paused server accepts connections, but never finishes a handshake.
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn who_never_ends_a_handshake_holds_up_nobody() {
     let certificates = Scratch::in_memory("handshakes");
     let directory = certificates.path().display().to_string();

@@ -67,7 +67,7 @@ fn assert_sliding_boxes_cover_nothing(browser: &Browser) {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_person_sees_a_minority_starve_and_all_become_equal() {
     let Some(browser) = Browser::start() else { return };
     let up = Up::start_with("page", &["--demo"]);
@@ -136,7 +136,7 @@ fn skip_seconds(browser: &Browser, seconds: u32) {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn the_page_leads_with_the_name_the_members_and_the_first_expiry() {
     let Some(browser) = Browser::start() else { return };
     let dkv = Dkv::new("page-overview");
@@ -190,7 +190,7 @@ const OVERLAPS: &str = "[...document.querySelectorAll('.member h2, #usage th .fi
 })";
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn the_page_shows_sizes_earlier_requests_and_alarms_beside_long_names() {
     let Some(browser) = Browser::start() else { return };
     let dkv = Dkv::new("page-usage");
@@ -370,7 +370,7 @@ fn one_member_tells_of_all_over_tls() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn opening_a_blocked_port_fails_with_the_cause() {
     let Some(browser) = Browser::start() else { return };
     let url = format!("http://127.0.0.1:{LAST_BLOCKED_PORT}/");

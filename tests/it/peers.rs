@@ -346,7 +346,7 @@ mod mixed {
     use super::*;
 
     #[test]
-    #[ignore = "slow"]
+    #[ignore = "gate"]
     fn a_lost_replica_is_rebuilt_from_members_of_a_release() {
         let dkv = Dkv::new("peers-mixed-moved");
         let [a, b, c] = three_ports();
@@ -361,7 +361,7 @@ mod mixed {
     }
 
     #[test]
-    #[ignore = "slow"]
+    #[ignore = "gate"]
     fn a_token_is_checked_through_a_member_of_a_release() {
         let dkv = Dkv::new("peers-mixed-token");
         let old = |name, flags: &str| {

@@ -52,7 +52,7 @@ fn with_member<T>(
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_server_comes_back_with_what_it_acknowledged_whenever_the_power_goes() {
     let mut random = Random::new(0);
     for operation in 1.. {

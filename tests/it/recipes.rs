@@ -109,7 +109,7 @@ fn a_cluster_is_deployed_and_a_lost_member_is_replaced() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_cluster_is_backed_up_restored_and_recovered_from_one_member() {
     let machines = Machines::configure("recipes-restore", "memory");
     let members = [0, 1, 2].map(|machine| machines.start(machine));
@@ -160,7 +160,7 @@ fn a_cluster_is_backed_up_restored_and_recovered_from_one_member() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_spare_joins_only_at_an_address_that_its_certificate_names() {
     let machines = Machines::configure("recipes-join", "memory");
     let _members = [0, 1, 2].map(|machine| machines.start(machine));

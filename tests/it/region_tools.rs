@@ -27,7 +27,7 @@ fn assert_refused(line: &str, data: &Path, code: i32, message: &str) {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn regions_replicate_stop_and_restart() {
     let scratch = Scratch::new("up-regions");
     let line = &format!("up --regions eu,us-east --rtt us-east-eu=30 --nodes 1 --ports {}", cluster_ports());
@@ -87,7 +87,7 @@ fn invalid_flags_are_refused_before_anything_starts() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn the_benchmark_sees_the_delays() {
     let scratch = Scratch::new("bench-regions");
     let mut bench = dkv_line("bench regions 1+1+1 lag partition --rtt eu-us=20,us-ap=30,eu-ap=40 --json");

@@ -41,7 +41,7 @@ fn a_region_is_critical_if_it_has_half_of_the_voters() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn five_voters_in_three_regions_survive_the_loss_of_each_region_with_its_leader() {
     let dkv = Dkv::new("regions-loss");
     let (mut members, flags) = cluster(&dkv, &["eu1", "eu2", "us1", "us2", "ap1"], "");

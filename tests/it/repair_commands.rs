@@ -47,7 +47,7 @@ fn a_duration_that_overflows_is_refused() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn settings_are_validated_and_stored() {
     for flags in [&[][..], &["--shards", "1"]] {
         let scratch = Scratch::new(&format!("settings-{}", flags.len()));
@@ -96,7 +96,7 @@ fn a_setting_needs_feature_level_2() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_local_cluster_on_quic_replaces_a_member_and_restarts() {
     let mut up = Up::start_with("spares", &["--spares", "1", "--peer-transport", "quic"]);
     assert!(up.credentials.is_empty(), "the client ports are plain");
@@ -151,7 +151,7 @@ fn a_local_cluster_on_quic_replaces_a_member_and_restarts() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn the_demo_shows_a_spare_taking_the_vote_of_a_killed_member() {
     let Some(browser) = Browser::start() else { return };
     let up = Up::start_with("replacement", &["--demo"]);

@@ -240,7 +240,7 @@ proptest! {
     /// converge. A command that cannot run stops a scenario, so the test tries each as the last line and omits it if it
     /// fails.
     #[test]
-    #[ignore = "slow"]
+    #[ignore = "gate"]
     fn any_order_of_commands_is_safe_and_heals(
         seed in any::<u8>(),
         options in select(vec![

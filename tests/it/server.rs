@@ -35,7 +35,7 @@ fn refused(data: &Path, arguments: &[&str]) -> String {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_cluster_on_one_machine_is_not_mistaken_for_another() {
     let mut up = Up::start("mistaken");
     assert!(refused(&up.data, &[]).contains("locked by another process"));
@@ -68,7 +68,7 @@ fn a_cluster_on_one_machine_is_not_mistaken_for_another() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn etcdctl_works_as_it_is() {
     if !has("etcdctl") {
         return;

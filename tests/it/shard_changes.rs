@@ -79,7 +79,7 @@ fn five_members(more: &str) -> String {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_group_waits_for_its_late_founders() {
     let dkv = Dkv::new("shards-late");
     let flags = five_members("");
@@ -94,7 +94,7 @@ fn a_group_waits_for_its_late_founders() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_move_is_refused_cancelled_and_undone() {
     let dkv = Dkv::new("shards-cancel");
     let flags = five_members("--quota-backend-bytes 2000000");
@@ -127,7 +127,7 @@ fn a_move_is_refused_cancelled_and_undone() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn one_of_three_members_is_replaced_at_its_address() {
     let dkv = Dkv::new("shards-replace");
     let peers = ["a", "b", "c"].map(|name| (name, free_port()));
@@ -161,7 +161,7 @@ fn one_of_three_members_is_replaced_at_its_address() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_vacancy_waits_for_a_member_with_space() {
     let dkv = Dkv::new("shards-crowded");
     let peers = ["a", "b", "c", "d"].map(|name| (name, free_port()));
@@ -189,7 +189,7 @@ fn a_vacancy_waits_for_a_member_with_space() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_command_fails_if_its_move_of_a_replica_is_cancelled() {
     let dkv = Dkv::new("shards-cancel-replica");
     let flags = five_members("");
@@ -223,7 +223,7 @@ fn a_command_fails_if_its_move_of_a_replica_is_cancelled() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn leaders_quota_and_cache_follow_the_replicas() {
     let flags = "--shards 2 --engine redb --quota-backend-bytes 60000000 --cache-bytes 12000000";
     let cluster = Cluster::start("shards-balance", 3, flags);

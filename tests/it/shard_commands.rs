@@ -102,7 +102,7 @@ fn groups_are_changed_watched_and_diagnosed() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_backup_is_restored_into_groups() {
     let source = Cluster::start("shard-restore", 1, "");
     source.json(0, &put_all("one"));

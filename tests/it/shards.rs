@@ -39,7 +39,7 @@ fn words(member: &Member, line: &str, input: &str) -> Result<String, String> {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn etcdctl_works_across_groups_and_is_told_what_does_not() {
     if !has("etcdctl") {
         return;
@@ -129,7 +129,7 @@ impl Drop for Stop<'_> {
 
 /// Every original member leaves, so all keys must travel. Each engine is both a source and a target.
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_cluster_grows_to_six_members_and_shrinks_again_under_load() {
     let dkv = Dkv::new("shards-growth");
     let peers = ["a", "b", "c", "d", "e", "f"].map(|name| (name, free_port()));
@@ -184,7 +184,7 @@ fn a_cluster_grows_to_six_members_and_shrinks_again_under_load() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_lost_replica_is_replaced_and_a_lost_majority_does_not_start_again() {
     let dkv = Dkv::new("shards-lost");
     let flags = format!("{} --shards 1", initial_cluster(&["a", "b", "c"].map(|name| (name, free_port()))));

@@ -65,7 +65,7 @@ fn a_summary_says_what_was_done() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn the_object_has_what_a_program_asks_for() {
     let object = object(&["--seed", "7"]);
     assert_eq!((&object["first_seed"], &object["seeds"]), (&Value::from(7), &Value::from(4)));
@@ -92,7 +92,7 @@ fn neither_time_nor_threads_change_the_object() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn four_shards_equal_the_whole() {
     let scratch = Scratch::new("sim-shards");
     let run = |seed: &str, shard: &str| {
@@ -188,7 +188,7 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn the_last_seeds_of_all_can_be_run() {
     let (status, out, err) = sim(&["--seed", "0xfffffffffffffffe", "--seeds", "2", "--steps", "10"]);
     assert_eq!(status, Some(0), "{err}");

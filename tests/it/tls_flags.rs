@@ -147,7 +147,7 @@ fn a_client_needs_an_allowed_name_and_a_changed_revocation_list_takes_effect() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_peer_is_refused_over_both_transports() {
     for (case, restriction, reason) in [
         ("cn", "--peer-cert-allowed-cn a,b", "has no allowed name"),

@@ -327,13 +327,13 @@ async fn conforms(name: &str, kind: Kind, profile: LinkProfile) {
 }
 
 #[tokio::test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 async fn the_hub_conforms() {
     conforms("hub", Kind::Hub, LinkProfile::default()).await;
 }
 
 #[tokio::test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 async fn the_hub_conforms_on_an_unreliable_network() {
     conforms("hub-unreliable", Kind::Hub, UNRELIABLE).await;
 }
@@ -344,19 +344,19 @@ async fn tcp_conforms() {
 }
 
 #[tokio::test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 async fn tcp_conforms_on_an_unreliable_network() {
     conforms("tcp-unreliable", Kind::Tcp, UNRELIABLE).await;
 }
 
 #[tokio::test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 async fn quic_conforms() {
     conforms("quic", Kind::QuicOnly, LinkProfile::default()).await;
 }
 
 #[tokio::test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 async fn quic_conforms_on_an_unreliable_network() {
     conforms("quic-unreliable", Kind::QuicOnly, UNRELIABLE).await;
 }

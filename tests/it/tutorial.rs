@@ -120,7 +120,7 @@ impl Session {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn the_terminals_print_what_the_tutorial_shows() {
     let port = cluster_ports();
     let peer_port = free_port();

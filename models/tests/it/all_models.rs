@@ -16,7 +16,7 @@ fn check_all(arguments: &str) -> (Option<i32>, String) {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn the_deep_run_has_every_configuration_and_scenario_once() {
     let mut expected: Vec<_> = of_set(Set::Deep).iter().map(|it| ("direct", it.name)).collect();
     expected.extend(auxiliary::ALL.map(|it| (it.model(), it.name)));
@@ -35,7 +35,7 @@ fn the_deep_run_has_every_configuration_and_scenario_once() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn the_table_has_every_model_and_a_total() {
     let (status, output) = check_all("--states-max 1");
     let rows: Vec<Vec<_>> = output.lines().map(|line| line.split_whitespace().collect()).collect();

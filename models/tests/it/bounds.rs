@@ -40,7 +40,7 @@ fn what_happened_before_a_run_is_not_taken_from_its_bounds() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_bound_on_what_is_never_possible_is_named() {
     let with = |budget, number| {
         let configuration = named("quick").and_then(|configuration| configuration.with(budget, number).ok());

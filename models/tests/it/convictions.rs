@@ -90,7 +90,7 @@ fn search_all(bugs: &[Bug], seeds: u64) -> Vec<SearchResult> {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn bugs_are_convicted() {
     if let Some(seeds) = std::env::var("SURVEY_SEEDS").ok().and_then(|seeds| seeds.parse().ok()) {
         return survey(seeds);
@@ -127,7 +127,7 @@ fn a_bug_that_became_rare_is_convicted_by_its_seed() {
 
 /// The same seeds pass without a bug, so each failure above comes from its bug.
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn without_a_bug_the_same_seeds_are_clean() {
     for seed in 0..size(300, SEEDS_MAX) {
         let report = Run::<Injected, BriefSessions<Injected>>::new(seed, STEPS).finish();

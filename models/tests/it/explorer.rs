@@ -154,7 +154,7 @@ fn without_a_bug_there_is_a_link_to_every_kept_path() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn the_link_of_a_shard_bug_leads_to_its_violation() {
     let _turn = run_alone();
     let bug = "finish-ignores-index";
@@ -334,7 +334,7 @@ fn the_default_page_lets_a_person_propose_partition_and_heal() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_person_sees_actors_take_a_step_that_the_abstract_cluster_does_not_have() {
     let _turn = run_alone();
     let Some(browser) = Browser::start() else { return };
@@ -382,7 +382,7 @@ fn the_steps_of_the_tutorial_lead_to_the_bug() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_person_sees_a_bug_in_a_browser() {
     let _turn = run_alone();
     let Some(browser) = Browser::start() else { return };

@@ -36,7 +36,7 @@ fn counts(report: &Report) -> (usize, usize, usize) {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn quick_configurations_are_exhausted_with_their_pinned_counts() {
     for configuration in of_set(Set::Quick) {
         let name = configuration.name;
@@ -55,7 +55,7 @@ fn quick_configurations_are_exhausted_with_their_pinned_counts() {
 
 /// An independent checker must find the same states in the same model.
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn stateright_meets_the_same_states() {
     const STATES_MAX: usize = 100_000;
     for configuration in of_set(Set::Quick) {
@@ -170,7 +170,7 @@ fn every_property_has_situations_in_which_it_could_break() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn every_kind_of_action_has_a_configuration() {
     let mut unused: BTreeSet<&str> = Action::KINDS.into_iter().collect();
     for configuration in of_set(Set::Quick) {
@@ -247,7 +247,7 @@ fn a_run_that_never_began_has_no_report() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn an_interrupted_run_reports_what_it_had_seen() {
     let mut running = Command::new(env!("CARGO_BIN_EXE_dkv-models"))
         .args(["check", "--json", "--threads", "1", "--config", "deep-reads", "--config", "deep-disk"])
@@ -438,7 +438,7 @@ const FOUND: &[(Bug, &str, &str)] = &[
 ];
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_bug_is_found_under_the_name_of_what_it_breaks() {
     for (bug, configuration, property) in FOUND {
         let report = with_bug(Some(*bug), || run::<Injected>(configuration));

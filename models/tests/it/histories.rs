@@ -80,7 +80,7 @@ fn what_clients_notice_is_refused_by_both() {
 
 /// If the tester knows of each write as soon as it is committed, both checkers agree on reads, except for no-ops.
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn on_what_reads_see_both_agree() {
     for (bug, name, walks) in
         [(Bug::ReadsUnconfirmed, "reads", 60_000), (Bug::ServesUnapplied, "deep-reads", 60_000)]

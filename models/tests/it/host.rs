@@ -8,7 +8,7 @@ use dkv_models::search::progress::Watch;
 use crate::cases::size;
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn every_scenario_holds_with_its_pinned_counts() {
     for scenario in &SCENARIOS {
         let report = scenario.check(None, &Watch::default());
@@ -17,7 +17,7 @@ fn every_scenario_holds_with_its_pinned_counts() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn injected_bugs_are_found() {
     for bug in HostBug::ALL.iter().step_by(size(4, 1)) {
         assert!(bug.find(&Watch::default()).is_some(), "{}", bug.name());
@@ -25,7 +25,7 @@ fn injected_bugs_are_found() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn the_simulation_finds_the_bugs_of_release_0_1_0_too() {
     use HostBug::{FullDiskRefusesCopy, ProbeRecorded, RefusedForwardForgotten, RequestIdsRandom};
     for bug in [RequestIdsRandom, FullDiskRefusesCopy, RefusedForwardForgotten, ProbeRecorded] {
@@ -35,7 +35,7 @@ fn the_simulation_finds_the_bugs_of_release_0_1_0_too() {
 
 /// The simulation must reach replacements, or its checks of them are vacuous.
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn the_simulation_finds_bugs_of_the_steward_too() {
     for bug in [HostBug::RemovedBeforePromotion, HostBug::GossipAloneBelieved, HostBug::WithdrawnHintKept] {
         assert!(bug.simulate(&Watch::default()).is_some(), "{}", bug.name());
@@ -43,7 +43,7 @@ fn the_simulation_finds_bugs_of_the_steward_too() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn the_simulation_finds_stale_lease_reads_too() {
     for bug in [HostBug::SuccessorDoesNotWait, HostBug::ClockReadBeforeRequest] {
         assert!(bug.simulate(&Watch::default()).is_some(), "{}", bug.name());
@@ -51,7 +51,7 @@ fn the_simulation_finds_stale_lease_reads_too() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn the_simulation_finds_a_level_that_waits_for_a_late_member() {
     assert!(HostBug::RaiseAwaitsLateMember.simulate(&Watch::default()).is_some());
 }

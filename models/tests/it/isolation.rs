@@ -174,7 +174,7 @@ fn assert_detected(bug: &'static str, anomaly: &str) {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn unlocked_reads_show_as_write_skew() {
     assert_detected("locks_reads", "G2-item");
 }
@@ -190,7 +190,7 @@ fn a_write_that_ignores_locks_loses_an_append() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_read_that_ignores_locks_sees_half_a_transaction() {
     assert_detected("read_checks_locks", "G-single");
 }
@@ -206,7 +206,7 @@ fn the_production_rules_pass_both_checkers_and_a_seed_repeats() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_few_seeds_reach_every_fault_and_situation() {
     let reports: Vec<_> = (0..12).map(|seed| simulate("", seed)).collect();
     reports.iter().for_each(|report| assert_eq!(report.violations, []));

@@ -216,7 +216,7 @@ fn a_refused_link_changes_nothing() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn the_simulation_is_deterministic_and_reaches_its_situations() {
     let reports: Vec<_> = (0..4).map(|seed| Run::new(seed, false).run()).collect();
     reports.iter().for_each(|report| assert_eq!(report.violations, []));

@@ -46,7 +46,7 @@ fn comparable(report: Report) -> impl PartialEq + std::fmt::Debug {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn remembered_steps_explore_what_computed_steps_explore() {
     for name in SMALL.into_iter().step_by(size(5, 1)) {
         let memoised = run::<Shipped>(name, Stepping::Memoised);
@@ -62,7 +62,7 @@ fn remembered_steps_explore_what_computed_steps_explore() {
 /// Both runs must report the same violation or panic, with the same text and path. No cached step of a bug may leak
 /// into the next model.
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn remembered_steps_break_what_computed_steps_break() {
     let cases = [
         (Bug::MinorityIsEnough, "quick-disk"),

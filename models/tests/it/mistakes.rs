@@ -97,7 +97,7 @@ fn cases_until_found<P: Policies, K: dkv::kv::Rules>(seed: u64, cases_max: u32) 
 
 /// With `SURVEY_CASES`, also prints how many cases each bug needs. Use that to update `FOUND`.
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn planted_mistakes_are_found() {
     let found = |bug: Bug, cases_max| {
         with_bug(Some(bug), || cases_until_found::<Injected, Injected>(SEED, cases_max))

@@ -126,7 +126,7 @@ impl dkv::auth::Rules for UncheckedWatchers {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_failure_of_servers_shrinks_to_the_features_and_turns_that_it_needs() {
     let fails = |plan: &Plan| {
         type Rules = RuleSet<dkv::machine::Shipped, UncheckedWatchers>;
@@ -149,7 +149,7 @@ fn a_failure_of_servers_shrinks_to_the_features_and_turns_that_it_needs() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn runs_of_shards_and_links_are_clean() {
     assert_all_clean("shards", size(5, 50), 0);
     assert_all_clean("links", size(5, 50), 0);

@@ -9,7 +9,7 @@ use dkv_models::shard::bugs::ShardBug;
 use dkv_models::suite::auxiliary;
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn every_bug_is_found() {
     for bug in ShardBug::ALL {
         assert!(bug.find(&Watch::default()).is_some(), "{}", bug.name());

@@ -81,7 +81,7 @@ fn all_shards(count: u16) -> impl Iterator<Item = Shard> {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn four_shards_of_check_equal_the_whole() {
     let report = Folder::new("check").assert_equal(CHECK, 0);
     assert_eq!((&report["planned"], &report["finished"]), (&json!(5), &json!(5)));

@@ -154,7 +154,7 @@ fn an_acknowledgement_before_its_sync_shrinks() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_heartbeat_that_commits_too_much_shrinks() {
     shrinks(Bug::HeartbeatCommitsAll, "state_machine_safety", 60);
 }
@@ -165,7 +165,7 @@ fn a_majority_that_is_none_shrinks() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_retry_that_is_applied_shrinks() {
     shrinks(Bug::RetriesApplied, "state_machine_safety", 200);
 }
@@ -182,7 +182,7 @@ fn a_cluster_that_commits_nothing_shrinks() {
 
 /// A run prints as a scenario in which every line has an effect, and which gives the same trace.
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn runs_print_as_scenarios_that_replay_them() {
     let mut printed = 0;
     let mut recoveries = 0;

@@ -53,7 +53,7 @@ fn walks_find_bugs_that_exhausting_three_members_does_not() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn without_a_bug_the_same_walks_break_nothing() {
     for configuration in all().into_iter().filter(|configuration| configuration.set == Set::Simulation) {
         let report = run::<Shipped>(configuration.name, STEPS, 2);
@@ -177,7 +177,7 @@ fn what_is_compacted_as_soon_as_it_is_committed_is_no_violation() {
 
 /// A walk without the step cache predicts which timers have an effect, and stores its links differently.
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn walks_are_the_same_whether_steps_are_computed_or_remembered() {
     for computed in all().into_iter().filter(|configuration| configuration.set == Set::Simulation) {
         let remembered = Configuration { set: Set::Deep, ..computed.clone() };

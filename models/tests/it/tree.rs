@@ -121,7 +121,7 @@ proptest! {
     #![proptest_config(config(300))]
 
     #[test]
-    #[ignore = "slow"]
+    #[ignore = "gate"]
     fn any_steps_do_what_they_do_to_a_standard_map(
         start in vec((key(), any::<u32>()), 0..1500),
         steps in vec(step(), 0..1500),

@@ -24,19 +24,19 @@ fn explored_by(engine: &str, cases: &[&str]) {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn handoff_passes_on_real_threads() {
     explored_by("threads", &[]);
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn handoff_passes_under_shuttle() {
     explored_by("shuttle", &[]);
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn handoff_passes_under_loom() {
     explored_by("loom", &[]);
 }

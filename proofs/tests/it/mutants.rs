@@ -14,7 +14,7 @@ fn read_list(theory: Theory) -> MutantList {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn every_mutant_has_a_counterexample() {
     let Some(solver) = solver() else { return };
     Theory::ALL.into_iter().for_each(|theory| assert_counterexamples(theory, &solver));
@@ -55,7 +55,7 @@ fn actions_without_mutants(theory: Theory) -> Vec<String> {
 
 /// A broken search that always finds a counterexample would pass the test of the mutants.
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn unmodified_actions_have_no_counterexample() {
     let Some(solver) = solver() else { return };
     Theory::ALL.into_iter().for_each(|theory| assert_no_counterexamples(theory, &solver));
@@ -76,7 +76,7 @@ fn assert_no_counterexamples(theory: Theory, solver: &Solver) {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn every_action_has_a_witness() {
     let Some(solver) = solver() else {
         return;

@@ -43,7 +43,7 @@ fn the_protocol_is_proved_and_only_become_leader_needs_intersecting_quorums() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn the_protocol_is_proved_while_members_change() {
     assert_proved(Theory::Membership, &["Configuration", "Read", "Term", "Index", "Quorum", "Node"]);
 }

@@ -357,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    #[ignore = "slow"]
+    #[ignore = "gate"]
     fn counting_rules_changes_nothing_else() {
         let campaign = Campaign { first_seed: 5, seeds: 40, steps: 1000, threads: 2 };
         let shipped = run::<Shipped>(campaign);

@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    #[ignore = "slow"]
+    #[ignore = "gate"]
     fn a_panic_leaves_a_scenario_that_panics() {
         let (_, scenario, _) = shortest::<Afraid>(NO_PANIC);
         let panic = catch(|| scenario.run_under::<Afraid>(false)).expect_err("the bug shows");
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    #[ignore = "slow"]
+    #[ignore = "gate"]
     fn what_a_long_world_shows_is_looked_for_in_short_ones() {
         let failure = Failure { name: "committed_on_quorum", detail: String::new(), step: 900_000 };
         let text = shortest_script::<Halves, BriefSessions>(7, 1_000_000, &failure, false);

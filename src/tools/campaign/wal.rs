@@ -250,7 +250,7 @@ mod tests {
     use super::*;
 
     #[test]
-    #[ignore = "slow"]
+    #[ignore = "gate"]
     fn logs_hold_what_simulated_disks_do() {
         let mut tally = Tally::default();
         for seed in 0..60 {

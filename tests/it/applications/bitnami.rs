@@ -4,7 +4,7 @@ use crate::kit::etcd_link::dkv_as_etcd;
 use crate::kit::{Member, Scratch, await_cluster, free_address};
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn the_log_says_in_etcds_words_whether_the_member_still_belongs() {
     let scratch = Scratch::new("bitnami");
     let peers = ["a", "b", "c"].map(|name| (name, free_address()));

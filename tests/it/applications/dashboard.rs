@@ -93,7 +93,7 @@ fn evaluate(dkv: &Dkv, queries: &[(String, &str)], series: &[String]) -> Option<
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn every_query_has_a_result_with_and_without_shards() {
     let dashboard = parse(&read("docs/deploy/grafana.json"));
     let queries = queries(&dashboard);

@@ -71,7 +71,7 @@ fn assert_prints(process: &mut Process, lines: &str) {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn old_revisions_are_readable_until_compaction() {
     let Some(cluster) = start("history") else { return };
     let [red, green, blue] = ["red", "green", "blue"].map(|value| cluster.put("colour", value));
@@ -96,7 +96,7 @@ fn old_revisions_are_readable_until_compaction() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn watch_reports_past_and_new_events() {
     let Some(cluster) = start("watch") else { return };
     let first = cluster.put("jobs/1", "queued");
@@ -124,7 +124,7 @@ fn watch_reports_past_and_new_events() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_lease_is_granted_inspected_and_revoked() {
     let Some(cluster) = start("lease") else { return };
     let id = cluster.grant(600);
@@ -147,7 +147,7 @@ fn a_lease_is_granted_inspected_and_revoked() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_lease_expires_unless_it_is_kept_alive() {
     let Some(cluster) = start("expiry") else { return };
     let kept = cluster.grant(10);
@@ -168,7 +168,7 @@ fn a_lease_expires_unless_it_is_kept_alive() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_lock_passes_to_its_waiters_in_order() {
     let Some(cluster) = start("lock") else { return };
     let mut holder = cluster.background(1, "lock door --ttl 600");
@@ -190,7 +190,7 @@ fn a_lock_passes_to_its_waiters_in_order() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn an_election_has_one_leader_at_a_time() {
     let Some(cluster) = start("elect") else { return };
     let mut first = cluster.background(1, "elect chair first");
@@ -209,7 +209,7 @@ fn an_election_has_one_leader_at_a_time() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn make_mirror_copies_a_prefix_and_follows_it() {
     let Some(source) = start("mirror-source") else { return };
     let mirror = Cluster::start("mirror");

@@ -82,7 +82,7 @@ fn a_release_gets_manual_pages_for_nested_commands_too() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn the_image_for_distributions_logs_json_and_restores_its_snapshot_with_etcds_tools() {
     if !has_all(&["etcdctl", "etcdutl"]) {
         return;

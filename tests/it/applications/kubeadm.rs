@@ -73,7 +73,7 @@ impl Node {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn the_preflight_accepts_dkv_as_an_external_etcd() {
     let Some(node) = Node::start("kubeadm-external") else { return };
     let machines = Machines::configure_with_ports("kubeadm-members", "memory", 2379, 2380);

@@ -16,7 +16,7 @@ const EVENTS: &str = "/api/v1/namespaces/default/events";
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn kubernetes_runs_on_three_members() {
     let Some(tools) = installed("kubernetes").filter(|_| has("curl") && has("etcdctl")) else {
         return;

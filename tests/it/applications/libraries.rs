@@ -18,7 +18,7 @@ fn passes_all_checks(cluster: &Cluster, interpreter: &mut Command, program: &str
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_python_library_works() {
     let Some(python) = installed("python").filter(|_| has("etcdctl")) else { return };
     let cluster = Cluster::start("python");
@@ -27,7 +27,7 @@ fn a_python_library_works() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_node_library_works() {
     let Some(packages) = installed("node").filter(|_| has("node") && has("etcdctl")) else {
         return;

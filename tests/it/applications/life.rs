@@ -135,7 +135,7 @@ fn add_and_check(api: &Api, created: &mut [Vec<Value>; 2], name: &str) -> u64 {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn an_api_server_keeps_its_objects_through_growth_restarts_and_a_restore() {
     let Some(tools) = installed("kubernetes").filter(|_| has_all(&["curl", "etcdctl", "etcdutl"])) else {
         return;

@@ -14,7 +14,7 @@ const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/default/leases";
 const KEYS_MAX: usize = 40;
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_flood_of_one_resource_stops_at_its_quota() {
     let Some(tools) = installed("kubernetes").filter(|_| has("curl") && has("etcdctl")) else { return };
     let cluster = Cluster::start("kubernetes-quota");

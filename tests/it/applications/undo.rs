@@ -6,7 +6,7 @@ use crate::kit::programs::{has, installed};
 use crate::kit::{DKV, eventually, isolated, parse, run, succeed};
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn the_objects_of_a_namespace_come_back_without_a_restart() {
     let Some(tools) = installed("kubernetes").filter(|_| has("curl") && has("etcdctl")) else { return };
     let Some(client) = installed("kubectl") else { return };

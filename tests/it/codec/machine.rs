@@ -54,7 +54,7 @@ proptest! {
     #![proptest_config(config(300))]
 
     #[test]
-    #[ignore = "slow"]
+    #[ignore = "gate"]
     fn commands_and_their_responses_survive(commands in vec(command(), 0..20)) {
         commands.iter().for_each(lossless);
         run(&commands).0.iter().for_each(lossless);

@@ -227,7 +227,7 @@ async fn a_watch_resumes_without_a_gap_even_before_its_first_event() -> Result<(
 }
 
 #[tokio::test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 async fn a_watcher_beyond_the_limit_is_refused_and_other_calls_go_on() -> Result<(), RequestError> {
     let scratch = Scratch::new("embed-client-limit");
     let member = start(Builder::new(scratch.path())).await;
@@ -332,7 +332,7 @@ async fn a_sharded_cluster_refuses_what_it_does_not_offer() -> Result<(), Reques
 }
 
 #[tokio::test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 async fn a_member_without_a_quorum_fails_its_calls_and_ends_its_watches() -> Result<(), RequestError> {
     let scratch = Scratch::new("embed-client-quorum");
     let cluster = [("a", free_address()), ("b", free_address())];

@@ -89,7 +89,7 @@ impl Engines {
 
 /// fjall stores keys above 16 KiB by their hash, and could not store keys of 64 KiB as they are.
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn long_keys_with_common_prefixes_keep_their_order() {
     let mut engines = Engines::new(16 << 20);
     let mut random = Random::new(0);
@@ -157,7 +157,7 @@ fn redb_works_with_direct_io() {
 
 /// A bucket has up to 512 keys.
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn counts_survive_splits_merges_and_reopens() {
     let mut engines = Engines::new(2 << 20);
     let name = |number: u32| Bytes::from(format!("{number:04}").as_str());

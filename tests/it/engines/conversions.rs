@@ -120,13 +120,13 @@ fn a_large_delete_converts_only_its_rows(kind: EngineKind, free_mib: u64, growth
 
 /// redb reuses the pages of the converted rows, unless a view keeps them.
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_large_delete_during_a_conversion_grows_redb_by_a_few_steps() {
     a_large_delete_converts_only_its_rows(Redb, 200, 48);
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_large_delete_during_a_conversion_grows_fjall_by_its_own_size() {
     a_large_delete_converts_only_its_rows(Fjall, 400, 88);
 }

@@ -92,7 +92,7 @@ fn sweep_flushes(fault: Fault) -> Vec<String> {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_store_is_at_one_entry_and_has_every_flush_after_any_fault() {
     for fault in FAULTS {
         assert_eq!(sweep_flushes(fault), [""; 0], "{fault:?}");
@@ -100,7 +100,7 @@ fn a_store_is_at_one_entry_and_has_every_flush_after_any_fault() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn the_sweep_finds_a_flush_that_a_lying_disk_lost() {
     let problems = sweep_flushes(Fault::Lie);
     assert!(problems.iter().any(|problem| problem.contains(LOST)), "{problems:?}");
@@ -146,7 +146,7 @@ fn sweep_server(before: &SimulatedDisk, known: usize, more: usize, kind: EngineK
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_store_of_level_2_moves_its_values_apart_after_any_fault() {
     let before = disk_with_keys(&extras(Redb).max_level(2), 6);
     sweep_server(&before, 6, 6, Redb, &[Redb]);
@@ -160,13 +160,13 @@ fn a_store_of_level_2_moves_its_values_apart_after_any_fault() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_server_on_redb_keeps_what_it_acknowledged_after_any_fault() {
     sweep_server(&SimulatedDisk::new(), 0, 12, Redb, &[Redb]);
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_conversion_to_redb_survives_any_fault() {
     sweep_server(&disk_with_keys(&extras(Memory), 10), 10, 3, Redb, &[Redb, Memory]);
 }

@@ -140,7 +140,7 @@ fn write_tree(items: &[Item]) -> StoreDisk {
 
 /// `PROPTEST_CASES` sets the number of flips in each file.
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn no_damaged_file_of_fjall_gives_a_wrong_answer() {
     let (StoreDisk::Real(scratch), reference) = filled(Fjall) else {
         unreachable!("fjall needs a directory")

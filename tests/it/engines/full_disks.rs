@@ -49,7 +49,7 @@ fn write_keys(directory: &Path, engine: &str) {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_change_of_engine_takes_the_space_of_an_interrupted_one() {
     for engine in ["memory", "fjall"] {
         let Some(disk) = SmallDisk::new(100).filter(|_| has("etcdctl")) else { return };
@@ -69,7 +69,7 @@ fn a_change_of_engine_takes_the_space_of_an_interrupted_one() {
 
 /// The changes of the delete are many times the size of a flush, so the start would write them if it could.
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_start_needs_no_space_for_the_flush_that_did_not_fit() {
     const KEYS: usize = 300;
     let Some(disk) = SmallDisk::new(20) else { return };
@@ -98,7 +98,7 @@ fn a_start_needs_no_space_for_the_flush_that_did_not_fit() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_new_replica_waits_for_space_while_its_member_serves() {
     let Some(disk) = SmallDisk::new(200) else { return };
     let mut member = Member::alone(&disk.join("member"), &["--shards=1"]);
@@ -127,7 +127,7 @@ fn fill_disk(member: &Member) {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_member_reports_its_size_while_its_first_flush_waits_for_space() {
     let Some(disk) = SmallDisk::new(130) else { return };
     let start = || Member::alone(&disk.join("member"), &["--engine=redb"]);
@@ -167,13 +167,13 @@ fn an_operator_frees_a_disk_that_puts_have_filled(kind: EngineKind) {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_member_in_memory_starts_on_a_full_disk_and_can_be_emptied() {
     an_operator_frees_a_disk_that_puts_have_filled(Memory);
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_member_on_redb_starts_on_a_full_disk_and_can_be_emptied() {
     an_operator_frees_a_disk_that_puts_have_filled(Redb);
 }

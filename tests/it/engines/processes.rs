@@ -29,7 +29,7 @@ fn get(member: &Member, prefix: &str) -> String {
 
 /// The kill comes when the new store or image appears. On a busy machine the conversion may be over by then.
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_member_that_is_killed_during_a_conversion_loses_nothing() {
     let scratch = scratch();
     let member = start(scratch.path(), Memory);
@@ -73,7 +73,7 @@ fn allocated_bytes(path: &Path) -> u64 {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn defragmenting_shrinks_a_store_after_deletes() {
     if !has("etcdctl") {
         return;

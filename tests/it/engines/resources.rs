@@ -26,7 +26,7 @@ fn start(open_files: u32, directory: &Path, flags: &[&str]) -> Result<Member, St
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn fjall_may_have_more_tables_than_the_process_may_open() {
     if !has("etcdctl") {
         return;
@@ -57,7 +57,7 @@ fn clients_leave_descriptors_for_every_group() {
 
 /// Each limit lets the program open one more file.
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_lack_of_descriptors_is_not_taken_for_damage() {
     for engine in ["--engine=redb", "--engine=fjall"] {
         let scratch = scratch();
@@ -133,20 +133,20 @@ fn a_transfer_waits_for_space(engine: &str) {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_snapshot_that_cannot_fit_waits_for_space() {
     a_transfer_waits_for_space("memory");
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_copy_that_did_not_fit_waits_for_space() {
     a_transfer_waits_for_space("redb");
 }
 
 /// The store is written at level 2, which has the layout of release 0.1.1.
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_conversion_waits_for_space_and_the_member_keeps_serving() {
     let Some(disk) = SmallDisk::new(700).filter(|_| has("etcdctl")) else {
         return;

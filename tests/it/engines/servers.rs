@@ -132,7 +132,7 @@ fn followers_catch_up(kinds: [EngineKind; 3], pairs: &[(usize, usize)]) {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_follower_catches_up_with_a_leader_of_any_other_engine() {
     let pairs = [(0, 1), (1, 2), (2, 0), (0, 2), (2, 1), (1, 0)];
     followers_catch_up([Memory, Redb, Fjall], size(&pairs[..3], &pairs));
@@ -144,7 +144,7 @@ fn a_follower_on_redb_catches_up_with_a_leader_on_redb() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_follower_on_fjall_catches_up_with_a_leader_on_fjall() {
     followers_catch_up([Fjall, Fjall, Memory], &[(0, 1)]);
 }
@@ -199,13 +199,13 @@ fn a_converted_leader_sends_its_snapshot(before: EngineKind, after: EngineKind) 
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_leader_in_memory_sends_its_checkpoint() {
     a_converted_leader_sends_its_snapshot(Redb, Memory);
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_leader_on_disk_rewrites_its_snapshot_file() {
     a_converted_leader_sends_its_snapshot(Memory, Redb);
 }
@@ -285,13 +285,13 @@ fn a_follower_catches_up_from_the_archive(kinds: [EngineKind; 3]) {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_follower_on_disk_catches_up_from_the_archive_and_copies_beyond_its_budget() {
     a_follower_catches_up_from_the_archive([Redb, Memory, Fjall]);
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_follower_in_memory_catches_up_from_the_archive() {
     a_follower_catches_up_from_the_archive([Fjall, Redb, Memory]);
 }

@@ -203,13 +203,13 @@ fn a_blocked_reader_gives_way_on_a_nearly_full_disk(kind: EngineKind) {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_blocked_reader_of_redb_gives_way() {
     a_blocked_reader_gives_way_on_a_nearly_full_disk(Redb);
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_blocked_reader_of_fjall_gives_way() {
     a_blocked_reader_gives_way_on_a_nearly_full_disk(Fjall);
 }

@@ -59,7 +59,7 @@ fn a_read_passes_no_tombstones_outside_its_range() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn an_idle_member_drops_its_tombstones() {
     const KEYS: usize = 10_100;
     let scratch = scratch();

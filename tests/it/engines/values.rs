@@ -54,7 +54,7 @@ fn random_command(random: &mut Random, revision: Revision) -> Command {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn no_reference_dangles_and_no_value_leaks_while_an_old_store_converts() {
     for (kind, seed) in (0..12).map(|seed| (if seed < 9 { Redb } else { Fjall }, seed)) {
         let mut random = Random::new(seed);

@@ -30,7 +30,7 @@ fn figures(arguments: &str, name: &str) -> [f64; 2] {
 
 /// One test, because the benchmarks would race for the same ports.
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn each_workload_is_measured_on_both_systems() {
     if etcd_version().is_none() {
         return;
@@ -47,7 +47,7 @@ fn each_workload_is_measured_on_both_systems() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn each_load_is_measured_with_and_without_authentication() {
     let report: Value =
         serde_json::from_str(&bench("auth --rounds 1 --seconds 1 --json")).expect("the text is JSON");

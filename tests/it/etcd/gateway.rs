@@ -146,7 +146,7 @@ async fn replies_are_as_in_etcd() {
 }
 
 #[tokio::test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 async fn authentication_is_as_in_etcd() {
     for server in compare(AUTH_SCRIPT).await.iter().flatten() {
         let login = post(server, "auth/authenticate", &[], r#"{"name":"root","password":"secret"}"#)

@@ -159,13 +159,13 @@ fn compare_cases(system: System, seed: u64, operations: usize) -> (usize, usize)
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn clients_cannot_tell_dkv_from_etcd() {
     compare_with_etcd(System::Dkv);
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn clients_cannot_tell_a_takeover_from_etcd() {
     if env::var_os("DIFFERENTIAL_OPERATIONS").is_none() {
         eprintln!("skipped: set DIFFERENTIAL_OPERATIONS to run this nightly test");
@@ -258,7 +258,7 @@ fn a_store_that_was_never_compacted_is_as_in_etcd() {
 
 /// Random cases use small values.
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn large_requests_and_responses_are_as_in_etcd() {
     compare_new_stores(&[
         Step::Watch(WatchCreateRequest { fragment: true, ..watch_of_all(0) }),

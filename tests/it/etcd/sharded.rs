@@ -121,7 +121,7 @@ async fn compare(operations: usize) {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_sharded_cluster_answers_like_an_unsharded_one() {
     let operations = env::var("SHARDED_OPERATIONS")
         .map_or(size(OPERATIONS / 8, OPERATIONS), |count| count.parse().expect("the value is a number"));

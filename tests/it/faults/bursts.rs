@@ -34,14 +34,14 @@ async fn every_put_succeeds_once(name: &str, connections: usize, count: usize, p
 }
 
 #[tokio::test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 async fn a_follower_answers_a_burst_of_writes() {
     every_put_succeeds_once("burst-writes", 4, 2000, PutRequest::default()).await;
 }
 
 /// These replies share their lane with snapshot chunks.
 #[tokio::test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 async fn a_follower_answers_a_burst_of_large_replies() {
     let put = PutRequest { prev_kv: true, ignore_value: true, ..PutRequest::default() };
     every_put_succeeds_once("burst-replies", 1, 24, put).await;

@@ -41,7 +41,7 @@ fn requiring_leader<I>(message: I) -> tonic::Request<I> {
 }
 
 #[tokio::test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 async fn a_member_without_a_quorum_answers_as_etcd_does() {
     let cluster = Cluster::new("etcd-no-quorum");
     let [a, b] = [0, 1].map(|member| cluster.start_member(member, &[0, 1]));

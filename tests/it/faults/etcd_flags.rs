@@ -308,7 +308,7 @@ fn the_limit_on_streams_reaches_the_client() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_new_cluster_is_forced_once_even_if_the_flag_stays() {
     let scratch = Scratch::new("force-new-cluster");
     let [a, b, c] = [(); 3].map(|()| free_address());

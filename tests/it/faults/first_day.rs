@@ -35,7 +35,7 @@ fn other_service(greeting: &'static [u8]) -> String {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn each_unreachable_peer_is_logged_once_with_its_cause() {
     let dkv = Dkv::new("first-day-peers");
     dkv.succeed("cert quic=127.0.0.1");
@@ -66,7 +66,7 @@ fn each_unreachable_peer_is_logged_once_with_its_cause() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_member_that_its_peers_cannot_reach_is_told_so() {
     let dkv = Dkv::new("first-day-unreached");
     let [seed, wrong_for_founder, wrong_for_joiner] = [(); 3].map(|()| free_address());
@@ -205,7 +205,7 @@ fn a_directory_that_the_member_may_not_write_gets_a_remedy() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn up_announces_a_cluster_that_has_a_leader_and_replaces_a_lost_member() {
     let mut up = Up::start("first-day");
     for endpoint in &up.endpoints {
@@ -222,7 +222,7 @@ fn up_announces_a_cluster_that_has_a_leader_and_replaces_a_lost_member() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn the_doctor_calls_etcd_by_its_name() {
     if etcd_version().is_none() {
         return;

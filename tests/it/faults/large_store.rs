@@ -50,7 +50,7 @@ fn delete(until: usize) -> DeleteRangeRequest {
 }
 
 #[tokio::test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 async fn at_level_3_a_large_delete_or_revoke_needs_no_memory_for_values() {
     let (member, channel) = filled("3").await;
     let writes = async {
@@ -64,7 +64,7 @@ async fn at_level_3_a_large_delete_or_revoke_needs_no_memory_for_values() {
 }
 
 #[tokio::test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 async fn requests_on_a_large_store_stream_or_are_refused() {
     let (member, channel) = filled("2").await;
     let range = async |request: RangeRequest| ask(&channel, "KV/Range", &request).await;

@@ -33,7 +33,7 @@ fn with_put(steps: Vec<Request>) -> TxnRequest {
 }
 
 #[tokio::test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 async fn a_write_that_visits_keys_too_often_is_not_proposed() {
     let member = Member::in_memory("");
     let channel = member.connect().await;
@@ -69,7 +69,7 @@ async fn a_write_that_visits_keys_too_often_is_not_proposed() {
 }
 
 #[tokio::test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 async fn a_long_read_only_transaction_blocks_no_other_request() {
     let member = Member::in_memory("");
     let channel = member.connect().await;

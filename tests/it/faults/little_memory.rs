@@ -87,7 +87,7 @@ async fn the_smallest_quota_stops_puts_at_every_member() {
 }
 
 #[tokio::test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 async fn a_delete_that_the_smallest_member_cannot_hold_is_refused() {
     let (_cluster, [large, _other, small]) = with_small_member("smallest-delete", &["--memory-limit=128MiB"]);
     let channel = large.connect().await;

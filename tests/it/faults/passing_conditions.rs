@@ -30,7 +30,7 @@ async fn watch(connection: &Connection) -> Result<WatchResponse, Status> {
 }
 
 #[tokio::test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 async fn a_watch_outlasts_the_start_of_a_cluster() {
     let cluster = Cluster::new("passing-start");
     let a = cluster.start_member(0, &[0, 1, 2]);
@@ -62,7 +62,7 @@ async fn a_stream_over_the_limit_is_retried() {
 }
 
 #[tokio::test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 async fn a_deadline_inside_a_message_resets_the_stream() {
     let (_cluster, member) = single_member("passing-deadline", &[]);
     let connection = Connection::to(&member).await;

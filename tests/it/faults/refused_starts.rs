@@ -6,7 +6,7 @@ use crate::kit::{Cluster, copy_files};
 
 /// Only `a` knows that the copy is stale, and it is paused. The copy votes and acknowledges a write before `a` answers.
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn the_true_directory_works_after_a_copy_was_refused_late() {
     let cluster = Cluster::new("withdrawn");
     let starts = |member| cluster.start_member(member, &[0, 1, 2]);

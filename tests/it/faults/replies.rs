@@ -59,7 +59,7 @@ async fn long_ranges_are_filtered_sorted_and_limited_correctly() {
 }
 
 #[tokio::test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 async fn clients_that_stop_reading_block_nobody() {
     let member = Member::in_memory("");
     let channel = member.connect().await;
@@ -104,7 +104,7 @@ async fn stalled_replies_give_up_their_reservations() {
 }
 
 #[tokio::test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 async fn requests_past_a_limit_are_refused_and_change_nothing() {
     let member = Member::in_memory("");
     let channel = member.connect().await;
@@ -193,7 +193,7 @@ async fn calls_that_time_out_or_are_cancelled_are_counted() {
 }
 
 #[tokio::test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 async fn a_cluster_has_at_most_126_members() {
     let member = Member::in_memory("");
     let channel = member.connect().await;

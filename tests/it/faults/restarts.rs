@@ -32,7 +32,7 @@ async fn start(id: u64, scratch: &Scratch, hub: &Hub) -> (Client, JoinHandle<Opt
 
 /// Release 0.1.0 left the follower unable to write after at least half of its restarts.
 #[tokio::test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 async fn a_follower_writes_after_restarts_although_the_leader_has_forgotten_its_old_requests() {
     let hub = Hub::default();
     let scratch = Scratch::new("follower-restarts");

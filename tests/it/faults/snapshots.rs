@@ -69,7 +69,7 @@ fn a_snapshot_with_a_flipped_bit_is_replaced() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_truncated_snapshot_is_replaced() {
     let truncate = |path: &Path| {
         let file = OpenOptions::new().write(true).open(path).expect("the file exists");
@@ -79,7 +79,7 @@ fn a_truncated_snapshot_is_replaced() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_missing_snapshot_is_replaced() {
     a_leader_replaces_its_snapshot(
         "snapshot-missing",
@@ -113,7 +113,7 @@ fn a_lost_snapshot_is_written_again_before_any_peer_needs_it() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_member_that_cannot_store_a_snapshot_says_so_and_recovers() {
     if !has("etcdctl") {
         return;

@@ -29,13 +29,13 @@ fn compact(member: &Member) {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn the_disk_follows_a_store_that_is_compacted() {
     the_disk_follows("space-compacted", &[], compact);
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn the_disk_follows_a_store_without_history() {
     the_disk_follows("space-shrinks", &["--max-level=1"], |_| {});
 }
@@ -59,7 +59,7 @@ fn the_disk_follows(name: &str, flags: &[&str], after_delete: fn(&Member)) {
 
 /// The store is compacted so often that it never shrinks by much, so only the request frees the log.
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn defragmenting_returns_when_the_space_is_free() {
     if !has("etcdctl") {
         return;

@@ -204,7 +204,7 @@ async fn a_leader_with_a_stalled_thread_resigns_and_fails_its_probes_until_it_re
 }
 
 #[tokio::test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 async fn members_on_slow_disks_serve_and_name_the_cause() {
     let members = &cluster().await;
     // A sync outlasts both the longest election timeout and the least stall.
@@ -238,7 +238,7 @@ async fn tcp() -> (Vec<String>, Vec<Tcp>) {
 
 /// The member keeps saving its peers' log positions, which needs no sync.
 #[tokio::test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 async fn writes_to_other_files_do_not_hide_a_hung_log() {
     let (addresses, mut transports) = tcp().await;
     let mut start = |id| Member::start_at(id, &addresses, transports.remove(0));
@@ -280,7 +280,7 @@ async fn an_idle_member_notices_a_hung_disk_when_a_peer_starts() {
 }
 
 #[tokio::test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 async fn a_healthy_voter_cannot_be_removed_while_another_cannot_append() {
     for (fault, injected) in [(Fault::Hang(""), StalledDisk), (Fault::Full("spare"), FullDisk)] {
         let [leader, healthy, faulty] = &cluster().await;

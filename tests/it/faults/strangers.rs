@@ -12,7 +12,7 @@ fn start_all(cluster: &Cluster, value: &str) -> [Member; 3] {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_recycled_address_stops_no_member_of_either_cluster() {
     let first = Cluster::new("crossed-first");
     let mut second = Cluster::new("crossed-second");

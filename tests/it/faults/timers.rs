@@ -65,7 +65,7 @@ fn a_lease_ends_while_leadership_keeps_moving() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_member_that_is_killed_again_and_again_compacts_and_advances_the_lease_clock() {
     let dkv = Dkv::new("saved-timers");
     let flags = format!("{} --auto-compaction-retention 4s", initial_cluster(&[("a", free_port())]));

@@ -116,7 +116,7 @@ fn corrupt(history: &mut [Operation], random: &mut Random) {
 
 /// On single-key calls, the value check agrees with Porcupine.
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn the_search_agrees_with_porcupine() {
     let mut linearizable = 0;
     let mut violations = 0;
@@ -139,7 +139,7 @@ fn the_search_agrees_with_porcupine() {
 
 /// On transactions over several keys, both checks together agree with Porcupine on a model of the whole store.
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn both_checks_agree_with_porcupine_on_transactions() {
     let mut linearizable = 0;
     let mut violations = 0;

@@ -159,7 +159,7 @@ proptest! {
     #![proptest_config(config(size(100, 400)))]
 
     #[test]
-    #[ignore = "slow"]
+    #[ignore = "gate"]
     fn every_fed_watcher_gets_the_events_of_its_group(credit in 1..1000usize, steps in vec(step(), 0..400)) {
         let mut run = Run {
             groups: [Group::new(), Group::new()],

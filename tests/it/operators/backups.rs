@@ -50,7 +50,7 @@ fn a_mistaken_delete_is_undone_from_a_scheduled_backup() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn one_member_takes_each_backup_and_a_new_leader_continues_the_schedule() {
     let scratch = Scratch::new("backups-leader");
     let mut nodes = Node::cluster_of(scratch.path(), &["a", "b", "c"], "--backup-to backups");
@@ -160,7 +160,7 @@ fn a_sharded_cluster_with_authentication_takes_backups() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_directory_that_hangs_is_reported_and_does_not_stop_the_schedule() {
     let scratch = Scratch::new("backups-hanging");
     let mut node = Node::start(scratch.path(), "data", "--backup-to backups", &[]);
@@ -213,7 +213,7 @@ fn add_member(leader: &Node, name: &str, flags: &str) -> (Node, String) {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_backup_is_pruned_although_all_members_were_replaced_within_one_interval() {
     let scratch = Scratch::new("backups-replaced");
     let flags = "--backup-to backups --backup-keep 1";
@@ -251,7 +251,7 @@ fn a_member_without_the_target_of_the_others_is_reported() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn the_page_shows_a_failure_and_the_age_of_the_latest_backup() {
     let Some(browser) = Browser::start() else { return };
     let scratch = Scratch::new("backups-page");

@@ -60,7 +60,7 @@ fn du_shows_the_same_for_every_engine_and_for_a_backup() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn du_counts_each_group_of_a_sharded_cluster_once() {
     let scratch = Scratch::new("du-shards");
     // With four members, each lacks some group.

@@ -56,7 +56,7 @@ fn connection_flags_may_stand_anywhere() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn users_and_roles_can_be_managed_from_start_to_end() {
     let scratch = Scratch::new("accounts");
     let node = Node::start(scratch.path(), "data", "", &[]);

@@ -59,7 +59,7 @@ fn a_quota_stops_one_prefix_at_every_member() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_log_only_rule_counts_and_logs_and_each_change_is_audited() {
     let scratch = Scratch::new("log-only");
     let node = Node::start(scratch.path(), "data", "--audit-log audit.json", &[]);
@@ -88,7 +88,7 @@ fn a_log_only_rule_counts_and_logs_and_each_change_is_audited() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn rules_survive_restarts_and_every_kind_of_restore() {
     for engine in ["memory", "redb", "fjall"] {
         let scratch = Scratch::new(&format!("quota-{engine}"));
@@ -130,7 +130,7 @@ fn rules_survive_restarts_and_every_kind_of_restore() {
 }
 
 #[tokio::test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 async fn the_leader_counts_a_prefix_that_takes_several_steps() {
     let member = Member::in_memory("");
     member.put("other", "v");
@@ -187,7 +187,7 @@ fn a_rate_limit_spares_renewals_watches_probes_and_its_own_commands() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn only_root_changes_rules_and_each_user_has_its_own_rates() {
     let scratch = Scratch::new("user-rates");
     let node = Node::start(scratch.path(), "data", "", &[]);
@@ -215,7 +215,7 @@ fn only_root_changes_rules_and_each_user_has_its_own_rates() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_certificate_names_a_client_without_authentication() {
     let scratch = Scratch::new("certificate-rates");
     make_certificates(scratch.path());
@@ -235,7 +235,7 @@ fn a_certificate_names_a_client_without_authentication() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_rule_that_cannot_apply_is_refused_with_the_reason() {
     let scratch = Scratch::new("refused-rules");
     let held = Node::start(scratch.path(), "held", "--max-level 3", &[]);
@@ -252,7 +252,7 @@ fn a_rule_that_cannot_apply_is_refused_with_the_reason() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_client_over_its_rate_can_still_release_its_locks() {
     let scratch = Scratch::new("rate-releases");
     let node = Node::start(scratch.path(), "data", "", &[]);
@@ -274,7 +274,7 @@ fn a_client_over_its_rate_can_still_release_its_locks() {
 }
 
 #[tokio::test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 async fn an_import_waits_for_its_rate_and_keeps_its_pages() {
     let scratch = Scratch::new("rate-import");
     let [source, target] = ["source", "target"]

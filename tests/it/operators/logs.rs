@@ -23,7 +23,7 @@ fn audit_until(node: &Node, method: &str) -> Vec<Value> {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn slow_requests_are_logged_with_their_key_and_within_a_limit() {
     let scratch = Scratch::new("slow-requests");
     let node = Node::start(scratch.path(), "data", "--experimental-warning-unary-request-duration 1ns", &[]);
@@ -49,7 +49,7 @@ fn slow_requests_are_logged_with_their_key_and_within_a_limit() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn security_events_are_logged_by_default_without_passwords() {
     let scratch = Scratch::new("security-events");
     let node = Node::start(scratch.path(), "data", "", &[]);
@@ -141,7 +141,7 @@ fn the_audit_log_can_have_reads_and_watches_too() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_full_or_blocked_audit_log_stops_no_request() {
     let scratch = Scratch::new("audit-full");
     let node = Node::start(scratch.path(), "full", "--audit-log /dev/full", &[]);

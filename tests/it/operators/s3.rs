@@ -140,7 +140,7 @@ fn proxy(port: u16, stalls: Arc<AtomicBool>, has_stalled: Arc<AtomicBool>) -> u1
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn wrong_credentials_a_stalled_store_and_a_kill_cost_no_backup_and_no_request() {
     let scratch = Scratch::new("s3-faults");
     let Some(store) = Seaweed::start(scratch.path()) else { return };

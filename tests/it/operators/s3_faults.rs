@@ -188,7 +188,7 @@ fn a_request_that_meets_a_passing_fault_is_repeated() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn only_silence_ends_a_request() {
     let store = Store::start(|call, earlier, _| match (call, earlier) {
         ("part", 0) => Some(Fault::Silence),

@@ -61,7 +61,7 @@ async fn read_often(member: &Member, count: usize) {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn spans_have_the_names_and_the_resource_of_etcds() {
     if comparable_etcd().is_none() {
         return;
@@ -206,7 +206,7 @@ fn failed_exports_are_counted_and_logged_once() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_silent_collector_holds_up_no_call_and_no_stop() {
     let address = free_address();
     let _silent = TcpListener::bind(&address).expect("the port is free");

@@ -302,7 +302,7 @@ fn an_undo_finishes_although_its_writes_force_the_history_out() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn an_undo_needs_less_memory_than_its_values_and_can_be_killed() {
     let scratch = Scratch::new("undo-memory");
     let node = Node::start(scratch.path(), "data", "", &[]);

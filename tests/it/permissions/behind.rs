@@ -228,7 +228,7 @@ async fn denies_every_method(member: &Member, valve: &Valve, app: &str, revision
 }
 
 #[tokio::test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 async fn a_late_member_of_a_sharded_cluster_denies_every_method() {
     let dkv = Dkv::new("behind-late");
     let valve = Valve::closed();
@@ -241,7 +241,7 @@ async fn a_late_member_of_a_sharded_cluster_denies_every_method() {
 }
 
 #[tokio::test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 async fn a_learner_denies_every_method_at_its_first_start_and_at_a_restart() {
     let dkv = Dkv::new("behind-learner");
     let valve = Valve::closed();
@@ -271,7 +271,7 @@ async fn a_learner_denies_every_method_at_its_first_start_and_at_a_restart() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_member_without_a_quorum_serves_its_state_unless_its_log_has_a_later_revocation() {
     let mut cluster = Cluster::start("behind-alone", 2, SHORT_TIMEOUTS);
     cluster.text(0, &format!("put {SECRET} hidden"));
@@ -295,7 +295,7 @@ fn a_member_without_a_quorum_serves_its_state_unless_its_log_has_a_later_revocat
 }
 
 #[tokio::test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 async fn a_member_that_resumes_from_a_pause_denies_the_calls_that_have_waited() {
     let cluster = Cluster::start("behind-paused", 3, SHORT_TIMEOUTS);
     cluster.text(0, &format!("put {SECRET} hidden"));

@@ -197,7 +197,7 @@ async fn ends_all(member: &Member, tokens: &Tokens, error: &str, revoke: impl Fn
 }
 
 #[tokio::test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 async fn every_lasting_call_ends_with_its_rights() {
     let member = &Member::in_memory("");
     let anonymous = Connection::to(member).await;

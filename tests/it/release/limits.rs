@@ -66,7 +66,7 @@ fn assert_quotas_refuse(member: &Member) {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn the_killed_members_keep_their_rules() {
     for release in releases_with_level(4) {
         let dkv = Program::current("limits-directories");
@@ -94,7 +94,7 @@ fn assert_restores(dkv: &Program, summary: &Value, engine: &str, expected: &Valu
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn the_backup_keeps_its_rules() {
     for release in releases_with_level(4) {
         let dkv = Program::current("limits-backup");

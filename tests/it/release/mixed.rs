@@ -118,7 +118,7 @@ impl Mixed {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_cluster_with_users_has_one_hash_whichever_release_leads() {
     let cluster = Mixed::start("mixed-users", "");
     let root = &cluster.logins.0["root"];
@@ -140,7 +140,7 @@ fn a_cluster_with_users_has_one_hash_whichever_release_leads() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn each_group_of_a_sharded_cluster_has_one_hash_after_a_move() {
     let cluster = Mixed::start("mixed-shards", "--shards 3");
     let member = &cluster.members[1];

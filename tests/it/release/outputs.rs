@@ -15,7 +15,7 @@ use crate::programs::kill;
 use crate::server::{free_port, succeed};
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn client_commands_keep_their_output() {
     assert_covers("clients", |dkv, facts| {
         let [a, b, c, moved] = [(); 4].map(|()| free_port());
@@ -65,7 +65,7 @@ fn client_commands_keep_their_output() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn file_commands_keep_their_output() {
     assert_covers("files", |dkv, facts| {
         unpack(dkv);
@@ -132,7 +132,7 @@ fn file_commands_keep_their_output() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn commands_of_feature_level_2_keep_their_output() {
     assert_covers("level-2", |dkv, facts| {
         let [member, target] = ["a", "b"].map(|name| {
@@ -267,7 +267,7 @@ fn file_commands_keep_their_output_for_stores_and_shards() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn the_simulations_of_servers_keep_their_output() {
     assert_covers("sim-servers", |dkv, facts| {
         for command in ["sim servers", "sim shards", "sim links"] {
@@ -277,7 +277,7 @@ fn the_simulations_of_servers_keep_their_output() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn the_simulation_keeps_its_output() {
     assert_covers("sim", |dkv, facts| {
         for (subject, line) in [
@@ -304,7 +304,7 @@ fn the_simulation_keeps_its_output() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn torture_keeps_its_output_and_its_files() {
     assert_covers("torture", |dkv, facts| {
         let line = "torture --minutes 0.06 --seed 1 --faults kill --clients 6 --record --out run --json";
@@ -321,7 +321,7 @@ fn torture_keeps_its_output_and_its_files() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn the_failover_benchmark_keeps_its_output() {
     assert_covers("bench-failover", |dkv, facts| {
         facts.add_run(dkv, "bench failover", "bench failover --rounds 1 --data data --json");
@@ -329,7 +329,7 @@ fn the_failover_benchmark_keeps_its_output() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn the_catch_up_benchmark_keeps_its_output() {
     assert_covers("bench-catch-up", |dkv, facts| {
         let line = "bench catch-up --misses 10 --clients 1 --keys 10 --data data --json";

@@ -178,7 +178,7 @@ fn a_member_exchanges_handshakes_with_the_release_and_takes_its_frames() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_member_answers_a_join_request_of_the_release() {
     let dkv = Program::current("join");
     unpack(&dkv);

@@ -96,7 +96,7 @@ fn assert_move_finishes(release: Release) {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn the_move_is_undone_if_it_still_does_not_fit() {
     // Each cluster waits five seconds for space, so they wait together.
     thread::scope(|scope| {
@@ -120,7 +120,7 @@ fn assert_move_is_undone(release: Release) {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn the_backup_restores_with_and_without_shards() {
     for release in releases_with_level(2) {
         let dkv = Program::current("shards-backup");
@@ -135,7 +135,7 @@ fn the_backup_restores_with_and_without_shards() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_sharded_cluster_keeps_its_output_and_metrics() {
     assert_covers("shards", |dkv, facts| {
         let member = dkv.serve("a", &format!("{} --shards 2", initial_cluster(&[("a", free_port())])), &[]);

@@ -62,7 +62,7 @@ fn assert_has_the_data(dkv: &Program, members: &[Member], release: Release) {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn each_killed_member_has_its_keys_without_a_quorum() {
     for release in RELEASES {
         let (dkv, expected) = (Program::current("alone"), release.expected());
@@ -110,7 +110,7 @@ fn the_killed_members_restart_as_a_cluster() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn the_backups_restore() {
     let on_disk = releases_with_level(2).flat_map(|release| [(release, "redb"), (release, "fjall")]);
     for (release, engine) in RELEASES.map(|release| (release, "memory")).into_iter().chain(on_disk) {

@@ -91,7 +91,7 @@ fn the_phases_of_sole_members_are_reported_without_etcd() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn each_member_reports_the_switch_without_a_quorum() {
     assert_is_reported("switching");
 }
@@ -136,25 +136,25 @@ fn assert_goes_on(phase: &str) {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_half_done_copy_goes_on_to_the_switch() {
     assert_goes_on("copying");
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_cluster_that_follows_catches_up_and_switches() {
     assert_goes_on("following");
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn an_interrupted_switch_lifts_its_fence_and_can_be_repeated() {
     assert_goes_on("switching");
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn an_aborted_takeover_resumes_and_switches() {
     assert_goes_on("aborted");
 }
@@ -206,7 +206,7 @@ fn the_phases_without_clients_keep_their_refusals() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn the_commands_of_a_takeover_keep_their_output_and_metrics() {
     if comparable_etcd().is_none() {
         return;

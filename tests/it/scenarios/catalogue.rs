@@ -47,7 +47,7 @@ fn every_scenario_holds_and_ends_in_its_golden() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_trace_changes_nothing_but_the_text() {
     for name in names("scn") {
         let scenario = read(&name);

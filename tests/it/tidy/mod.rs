@@ -106,8 +106,8 @@ const LONG_FILES: &[(&str, usize)] = &[];
 const BANNED_NAMES: &[&str] = &["util", "utils", "helper", "helpers", "manager", "misc", "common", "core"];
 const BANNED_TEXT: &[&str] = &["TODO", "FIXME", "XXX", "HACK", "#[ignore", "should_panic"];
 
-/// Moves a test from `cargo test` to `.ci/run`. No test may be ignored for another reason.
-const SLOW: &str = "#[ignore = \"slow\"]";
+/// The attributes that take a test out of the quick tier. No test may be ignored for another reason.
+const TIERS: [&str; 2] = ["#[ignore = \"gate\"]", "#[ignore = \"nightly\"]"];
 
 fn root() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR"))
@@ -300,7 +300,7 @@ fn names_say_what_they_hold() {
         if name == "tests/it/tidy/mod.rs" {
             continue;
         }
-        let text = text.replace(SLOW, "");
+        let text = text.replace(TIERS[0], "").replace(TIERS[1], "");
         for word in BANNED_TEXT {
             assert!(!text.contains(word), "{name} contains {word:?}");
         }

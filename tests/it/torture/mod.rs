@@ -33,7 +33,7 @@ fn torture(out: &Path, arguments: &[&str]) -> (Option<i32>, Value) {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn what_ships_keeps_its_promises() {
     let scratch = Scratch::new("torture");
     let out = scratch.join("out");
@@ -61,7 +61,7 @@ fn what_ships_keeps_its_promises() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_sharded_run_checks_transactions_while_slots_move() {
     let scratch = Scratch::new("torture-shards");
     let out = scratch.join("out");
@@ -85,7 +85,7 @@ fn a_sharded_run_checks_transactions_while_slots_move() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_sharded_run_fails_if_it_ends_before_a_move_can_complete() {
     let scratch = Scratch::new("torture-too-short");
     let arguments = "--seed 1 --minutes 0.01 --clients 1 --nodes 1 --shards 2 --faults slow"
@@ -100,7 +100,7 @@ fn a_sharded_run_fails_if_it_ends_before_a_move_can_complete() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn storage_and_address_faults_are_injected_and_survived() {
     let run = |fault: &str| {
         let scratch = Scratch::new(fault);
@@ -130,7 +130,7 @@ fn storage_and_address_faults_are_injected_and_survived() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn the_small_disk_holds_the_log_of_many_bursts() {
     let scratch = Scratch::new("torture-bursts");
     let flags = "--seed 1 --minutes 0.4 --clients 2 --faults burst,full-disk";
@@ -156,7 +156,7 @@ fn members_on_disk_write_checkpoints_and_survive_kills() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn spares_replace_every_voter_over_lossy_quic() {
     let scratch = Scratch::new("torture-spares");
     let out = scratch.join("out");
@@ -172,7 +172,7 @@ fn spares_replace_every_voter_over_lossy_quic() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_spare_may_take_longer_than_dead_after_to_start() {
     let scratch = Scratch::new("torture-slow-spare");
     let server = program_with("slow-spare", scratch.path());
@@ -185,7 +185,7 @@ fn a_spare_may_take_longer_than_dead_after_to_start() {
 
 /// A script that caps the feature level simulates release 0.1.0, which `.ci/nightly upgrade` builds.
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn an_upgrade_ends_with_watches_and_leases() {
     let scratch = Scratch::new("upgrade");
     let version = "[ \"$1\" = --version ] && exec echo dkv 0.1.0";
@@ -212,7 +212,7 @@ const ATTEMPTS: u64 = 12;
 
 /// The bugs are tested in parallel, because the members mostly wait.
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn planted_mistakes_are_convicted() {
     let detect = |(bug, faults)| {
         let scratch = Scratch::new(bug);

@@ -16,7 +16,7 @@ fn run(scratch: &Scratch, arguments: &str) -> (Option<i32>, Value, String) {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn linked_clusters_converge_after_cuts() {
     let scratch = Scratch::new("torture-links");
     let arguments = "--seed 1 --minutes 0.08 --clients 3 --nodes 1 --links eu,us,ap --faults cut-region,kill";
@@ -33,7 +33,7 @@ fn linked_clusters_converge_after_cuts() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn lease_reads_are_linearizable_and_counted() {
     let scratch = Scratch::new("torture-read-lease");
     let (status, summary, _) =
@@ -51,7 +51,7 @@ fn lease_reads_are_linearizable_and_counted() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn five_members_serve_writes_without_any_one_region() {
     let scratch = Scratch::new("torture-regions");
     let (status, summary, history) =

@@ -165,7 +165,7 @@ async fn a_thousand_watchers_on_a_stream_get_every_event() {
 }
 
 #[tokio::test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 async fn a_hundred_thousand_watchers_fit_in_256_mib() {
     let (_cluster, member) = single_member("watch-distinct", &[]);
     let connection = Connection::to(&member).await;
@@ -185,7 +185,7 @@ async fn a_hundred_thousand_watchers_fit_in_256_mib() {
 }
 
 #[tokio::test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 async fn a_stalled_stream_loses_nothing_and_blocks_nothing() {
     const WATCHERS: i64 = 40;
     let (_cluster, member) = single_member("watch-stalled", &[]);
@@ -240,7 +240,7 @@ async fn the_requests_of_a_stalled_stream_wait() {
 }
 
 #[tokio::test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 async fn stalled_streams_end_when_they_fill_the_backlog() {
     let (_cluster, member) = single_member("watch-backlog", &[]);
     let connection = Connection::to(&member).await;

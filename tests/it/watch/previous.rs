@@ -84,7 +84,7 @@ async fn a_compaction_takes_no_value_from_a_delete_that_is_being_sent() {
 }
 
 #[tokio::test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 async fn a_client_that_does_not_read_cannot_keep_the_previous_values() {
     let (_cluster, member, connection) = filled("watch-previous-stalled", "redb").await;
     let mut stream = Connection::to(&member).await.watch().await;

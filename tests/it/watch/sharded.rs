@@ -31,7 +31,7 @@ async fn a_stream_has_no_revision_of_its_own() {
 }
 
 #[tokio::test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 async fn watchers_up_to_the_limit_get_more_than_their_credit() {
     // The limit is 4,096, and the first connection must leave an eighth to the others.
     const COUNTS: [usize; 3] = [3584, 512, 0];
@@ -60,7 +60,7 @@ async fn watchers_up_to_the_limit_get_more_than_their_credit() {
 }
 
 #[tokio::test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 async fn one_large_event_for_many_streams_ends_none() {
     // A copy for each stream would exceed the backlog of 256 MiB.
     const COUNT: u64 = 300;

@@ -187,7 +187,7 @@ fn direct(proposals: u8, partitions: u8, heartbeats: u8) -> Replication<Shipped>
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn the_direct_model_has_the_same_states() {
     for (proposals, partitions, heartbeats, frozen) in [(1, 1, 1, 1_885), (1, 2, 1, 3_811), (2, 1, 1, 27_405)]
     {

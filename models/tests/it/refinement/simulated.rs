@@ -48,7 +48,7 @@ fn follow<P: Policies>(seed: u64) -> Result<Taken, String> {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn every_step_of_a_simulated_cluster_is_one_of_the_abstract_cluster() {
     let mut total = Taken::default();
     for seed in 0..SEEDS {
@@ -80,7 +80,7 @@ const REFUSED: &[(Bug, &str)] = &[
 ];
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_bug_takes_a_step_that_the_abstract_cluster_does_not_have() {
     for (bug, reason) in REFUSED {
         let refused = with_bug(Some(*bug), || {

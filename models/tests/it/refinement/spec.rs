@@ -10,7 +10,7 @@ const PINNED: &[(usize, u8, (usize, usize, usize))] =
     &[(3, 2, (4_470, 75_816, 165)), (4, 2, (59_700, 1_474_800, 1_644))];
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn the_abstract_cluster_is_exhausted_with_frozen_counts() {
     for (replicas, values, pinned) in PINNED {
         let run = || exhaust("abstract", None, || Bounds::new(*replicas, *values));

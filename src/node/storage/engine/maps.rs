@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    #[ignore = "slow"]
+    #[ignore = "gate"]
     fn switches_change_neither_the_maps_nor_their_views() {
         let mut random = Random::new(1);
         let mut maps = Maps::default();

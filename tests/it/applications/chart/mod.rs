@@ -133,7 +133,7 @@ impl Pods {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn pods_survive_a_lost_volume_and_keep_the_quorum_while_they_scale() {
     let Some(mut pods) = Pods::start("chart-scale") else { return };
     let validate = "kubectl create --dry-run=server --validate=strict --warnings-as-errors --filename -";
@@ -188,7 +188,7 @@ fn pods_survive_a_lost_volume_and_keep_the_quorum_while_they_scale() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn the_manifest_of_0_1_2_is_upgraded_one_pod_at_a_time() {
     let Some(mut pods) = Pods::start("chart-upgrade") else { return };
     pods.succeed("kubectl apply --filename \"$ROOT/tests/fixtures/0.1.2/kubernetes.yaml\"");
@@ -222,7 +222,7 @@ fn the_manifest_of_0_1_2_is_upgraded_one_pod_at_a_time() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_backup_is_restored_once_and_only_to_new_volumes() {
     let Some(mut pods) = Pods::start("chart-restore") else { return };
     pods.succeed(&format!("kubectl create --filename - <<<'{BACKUP_CLAIM}'"));

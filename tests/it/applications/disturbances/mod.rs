@@ -126,13 +126,13 @@ fn compare(setup: Setup, steps: &[Step]) {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn clients_survive_the_outages_of_a_cluster() {
     compare(Setup { members: 3, has_users: false }, &[ReturnAlone(2), LoseQuorum]);
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn users_survive_a_restart_and_the_expiry_of_their_tokens() {
     compare(Setup { members: 1, has_users: true }, &[Crash(1), Compact, SetPassword, ExpireTokens, Burst(8)]);
 }

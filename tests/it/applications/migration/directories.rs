@@ -143,7 +143,7 @@ fn restored_members_form_etcds_cluster_unless_their_snapshots_differ() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn an_unsafe_directory_is_refused_with_commands_that_work() {
     let Some(scratch) = scratch("unsafe") else { return };
     let directory = scratch.path();
@@ -176,7 +176,7 @@ fn an_unsafe_directory_is_refused_with_commands_that_work() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn the_operator_chooses_if_either_side_has_changed() {
     let Some(scratch) = scratch("both-sides") else { return };
     let directory = scratch.path();
@@ -221,7 +221,7 @@ fn the_operator_chooses_if_either_side_has_changed() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_conversion_survives_a_kill_at_any_time() {
     const KILLS: u32 = 20;
     let Some(scratch) = scratch("killed") else { return };

@@ -99,7 +99,7 @@ fn version_has_the_lines_of_the_real_program() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_backup_job_checks_and_restores_a_backup_of_dkv() {
     let Some(scratch) = scratch("etcdutl-job") else { return };
     let directory = scratch.path();

@@ -76,7 +76,7 @@ fn has_two_branch_levels(snapshot: &Path) -> bool {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn etcd_gets_the_revisions_history_and_leases_of_a_random_workload() {
     let Some(scratch) = scratch("export") else { return };
     let directory = scratch.path();
@@ -162,7 +162,7 @@ fn etcd_continues_from_a_latest_revision_that_has_left_no_put() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn users_get_new_passwords_or_are_locked() {
     let Some(scratch) = scratch("export-accounts") else { return };
     let directory = scratch.path();
@@ -282,7 +282,7 @@ fn the_backup_of_a_sharded_cluster_is_refused() {
 
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "reads the peak memory from /proc")]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_larger_backup_needs_no_more_memory_and_an_interrupt_leaves_nothing() {
     let Some(scratch) = scratch("export-memory") else { return };
     let directory = scratch.path();

@@ -35,7 +35,7 @@ fn assert_equal(source: &Server, target: &Server) {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn an_import_follows_through_restarts_and_leads_back_to_etcd() {
     let Some(scratch) = scratch("follow") else { return };
     succeeds(dkv(scratch.path(), "cert a=127.0.0.1"));
@@ -133,7 +133,7 @@ fn grant_with_id(server: &Server, id: u8, ttl_seconds: u32) {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn an_import_compares_the_leases_themselves() {
     let Some(scratch) = scratch("leases") else { return };
     let target = Server::dkv(scratch.path(), "dkv", "");

@@ -89,21 +89,21 @@ fn undoes_a_delete(mut source: Server) {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn an_earlier_revision_of_a_backup_undoes_a_delete() {
     let Some(scratch) = scratch("rewind-dkv") else { return };
     undoes_a_delete(Server::new_dkv(scratch.path(), "source"));
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn an_earlier_revision_of_an_etcd_snapshot_undoes_a_delete() {
     let Some(scratch) = scratch("rewind-etcd") else { return };
     undoes_a_delete(Server::etcd(scratch.path(), "source"));
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_rewound_cluster_keeps_its_settings_and_converges_with_a_linked_one() {
     let Some(scratch) = scratch("rewind-links") else { return };
     let directory = scratch.path();

@@ -41,7 +41,7 @@ fn etcd_and_dkv_restore_the_snapshot_of_each_engine() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn passwords_and_settings_survive_and_etcd_stays_locked() {
     let Some(scratch) = scratch("format-accounts") else { return };
     let directory = scratch.path();

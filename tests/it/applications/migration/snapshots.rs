@@ -56,7 +56,7 @@ fn a_restore_keeps_revisions_history_and_leases() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_restore_keeps_users_roles_and_passwords() {
     let Some(scratch) = scratch("accounts") else { return };
     let directory = scratch.path();
@@ -101,7 +101,7 @@ fn a_restore_keeps_users_roles_and_passwords() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_damaged_file_is_refused() {
     let Some(scratch) = scratch("damage") else { return };
     let directory = scratch.path();
@@ -149,7 +149,7 @@ fn a_damaged_file_is_refused() {
 
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "reads the peak memory from /proc")]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_larger_snapshot_needs_no_more_memory_and_leaves_no_temporary_store() {
     let Some(scratch) = scratch("memory") else { return };
     let directory = scratch.path();
@@ -181,7 +181,7 @@ fn a_larger_snapshot_needs_no_more_memory_and_leaves_no_temporary_store() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_restore_attaches_many_keys_to_their_lease() {
     let Some(scratch) = scratch("attached") else { return };
     let directory = scratch.path();

@@ -82,7 +82,7 @@ fn a_takeover_keeps_revisions_history_and_leases() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn an_abort_leaves_etcd_alone_and_a_compaction_starts_the_copy_again() {
     let Some(scratch) = scratch("takeover-abort") else { return };
     let mut etcd = Server::etcd(scratch.path(), "etcd");
@@ -119,7 +119,7 @@ fn an_abort_leaves_etcd_alone_and_a_compaction_starts_the_copy_again() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn a_takeover_does_not_resume_with_another_history() {
     let Some(scratch) = scratch("takeover-differ") else { return };
     let mut etcd = Server::etcd(scratch.path(), "etcd");
@@ -136,7 +136,7 @@ fn a_takeover_does_not_resume_with_another_history() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn stores_that_differ_are_not_switched() {
     let Some(scratch) = scratch("takeover-rewritten") else { return };
     let mut etcd = Server::etcd(scratch.path(), "etcd");
@@ -164,7 +164,7 @@ fn stores_that_differ_are_not_switched() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn an_unfit_source_or_target_is_refused() {
     let Some(scratch) = scratch("takeover-refused") else { return };
     let etcd = Server::etcd(scratch.path(), "etcd");
@@ -189,7 +189,7 @@ fn an_unfit_source_or_target_is_refused() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn clients_have_their_rights_of_etcd_over_tls() {
     let Some(scratch) = scratch("takeover-users") else { return };
     succeeds(dkv(scratch.path(), "cert a=127.0.0.1"));

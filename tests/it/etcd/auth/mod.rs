@@ -233,7 +233,7 @@ fn setting(name: &str, default: u64) -> u64 {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "gate"]
 fn requests_are_allowed_and_denied_as_in_etcd() {
     let Some(version) = comparable_etcd() else { return };
     let count = setting("AUTH_OPERATIONS", size(OPERATIONS / 2, OPERATIONS));
