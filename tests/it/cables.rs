@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use crate::kit::programs::{has, program, skip_even_in_ci};
+use crate::kit::programs::{has, program, skip};
 use crate::kit::{DKV, Member, Scratch, succeed};
 
 const MEMBERS: [&str; 3] = ["a", "b", "c"];
@@ -48,7 +48,7 @@ impl Network {
         }
         let add = |host: &str| program("ip").args(["netns", "add", &namespace(host)]).output();
         if !add(CLIENTS).expect("ip runs").status.success() {
-            skip_even_in_ci("needs the right to add network namespaces");
+            skip("needs the right to add network namespaces");
             return None;
         }
         let network = Network;

@@ -65,6 +65,7 @@ mod shard_changes;
 mod shard_commands;
 mod shards;
 mod sim_command;
+mod skips;
 mod store_values;
 mod tidy;
 mod tls_flags;

@@ -10,7 +10,7 @@ use std::process::Command;
 
 use crate::kit::documents::recipe;
 use crate::kit::machines::Machines;
-use crate::kit::programs::{has, has_all, installed, skip_even_in_ci};
+use crate::kit::programs::{has, has_all, installed, skip};
 use crate::kit::{DKV, Process, Scratch, eventually, isolated, run, succeed};
 
 /// An address that is reserved for documentation.
@@ -33,7 +33,7 @@ impl Node {
         let scratch = Scratch::new(name);
         let network = format!("ip link set lo up && ip address add {ADDRESS}/32 dev lo");
         if let Err(error) = run(isolated("unshare", scratch.path()).args(["-rn", "sh", "-c", &network])) {
-            skip_even_in_ci(&format!("needs a network namespace: {error}"));
+            skip(&format!("needs a network namespace: {error}"));
             return None;
         }
         let hold = format!("{network} && echo $$ && exec sleep 900");

@@ -12,7 +12,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::{env, thread};
+use std::{env, fs, thread};
 
 /// Programs that every Linux has, so no test needs to ask. Scripts for `sh` may use the other core utilities too.
 const BASIC: [&str; 3] = ["sh", "base64", "mkfifo"];
@@ -23,17 +23,25 @@ thread_local! {
 }
 
 /// Reports that a test, or the rest of it, does not run. In CI that is a failure.
+///
+/// The harness would count the test as passed, so `.cargo/report-skips` corrects its output.
+#[track_caller]
 pub(crate) fn skip(reason: &str) {
     assert!(env::var("CI").as_deref() != Ok("true"), "CI may skip no test, but this one {reason}");
-    skip_even_in_ci(reason);
+    assert!(env::var_os("NEXTEST").is_none(), "nextest cannot skip a test, and this one {reason}");
+    let test = current_test().expect("only a test's own thread may skip it");
+    if let Some(skips) = env::var_os("TEST_SKIPS") {
+        fs::write(Path::new(&skips).join(&test), reason).expect("the directory of skips is writable");
+    }
+    // The test harness would hide the output of `eprintln!`.
+    let line = format!("SKIPPED: {test} {reason}\n");
+    io::stderr().write_all(line.as_bytes()).expect("standard error is open");
 }
 
-/// Like [`skip`], for a privilege that no installation can grant.
-pub(crate) fn skip_even_in_ci(reason: &str) {
-    let thread = thread::current();
-    let line = format!("SKIPPED: {} {reason}\n", thread.name().unwrap_or("a test"));
-    // The test harness would hide the output of `eprintln!`.
-    io::stderr().write_all(line.as_bytes()).expect("standard error is open");
+/// The name of the test that runs on this thread. A thread that a test starts has none.
+fn current_test() -> Option<String> {
+    // The harness names a test's own thread after the test, and every test is in a module.
+    thread::current().name().filter(|name| name.contains("::")).map(str::to_owned)
 }
 
 /// Where `.ci/install` puts its tools. `TEST_TOOLS` names another directory.
@@ -114,9 +122,8 @@ pub(crate) fn program_that_ends_with_the_test(name: impl AsRef<OsStr>) -> Comman
 
 #[track_caller]
 fn assert_asked(name: &OsStr) {
-    // The harness names a test's own thread after the test. Threads that the test starts cannot be checked.
-    let is_test_thread = thread::current().name().is_some_and(|name| name.contains("::"));
-    if !is_test_thread || Path::new(name).is_absolute() {
+    // Threads that the test starts cannot be checked.
+    if current_test().is_none() || Path::new(name).is_absolute() {
         return;
     }
     let name = name.to_string_lossy();

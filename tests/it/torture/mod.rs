@@ -107,26 +107,28 @@ fn storage_and_address_faults_are_injected_and_survived() {
         let arguments = ["--seed", "1", "--minutes", "0.1", "--clients", "2", "--faults", fault];
         let (status, summary) = torture(&scratch.join("out"), &arguments);
         assert_eq!(status, Some(0), "{summary}");
-        match summary["skipped"].as_str() {
-            Some(reason) => skip(&format!("needs all its faults: {reason}")),
-            None => assert!(summary["faults"][fault].as_u64() > Some(0), "{summary}"),
-        }
+        let skipped = summary["skipped"].as_str().map(str::to_owned);
+        assert!(skipped.is_some() || summary["faults"][fault].as_u64() > Some(0), "{summary}");
         let history = fs::read_to_string(scratch.join("out/history.jsonl")).expect("there is a history");
         assert!(!history.contains("could not be stopped"));
+        skipped
     };
-    thread::scope(|scope| {
-        for fault in [
-            "stall",
-            "damage-snapshot",
-            "block-snapshot",
-            "cross-addresses",
-            "slow-disks",
-            "thin-links",
-            "burst",
-        ] {
-            scope.spawn(move || run(fault));
-        }
+    let faults = [
+        "stall",
+        "damage-snapshot",
+        "block-snapshot",
+        "cross-addresses",
+        "slow-disks",
+        "thin-links",
+        "burst",
+    ];
+    let skipped = thread::scope(|scope| {
+        let runs = faults.map(|fault| scope.spawn(move || run(fault)));
+        runs.map(|run| run.join().expect("the run passes"))
     });
+    for reason in skipped.into_iter().flatten() {
+        skip(&format!("needs all its faults: {reason}"));
+    }
 }
 
 #[test]

@@ -1,15 +1,14 @@
 //! The comparison with etcd over time: the same long-lived [clients] go through the same disturbances on both systems.
 //!
 //! Every client must survive on dkv. The run on etcd shows that this is what clients can expect. etcd may lose a few of
-//! them in a race. The test prints those, and still requires them to survive on dkv. `ALL_DISTURBANCES=1` adds the long
-//! form.
+//! them in a race. The test prints those, and still requires them to survive on dkv.
 
 mod clients;
 mod members;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::thread;
 use std::time::Duration;
-use std::{env, thread};
 
 use self::Step::*;
 use self::clients::{Client, Clients, KEY, LEASE_TTL, Losses};
@@ -109,12 +108,14 @@ fn losses(system: System, setup: Setup, steps: &[Step], python: &Path) -> Losses
     clients.lost
 }
 
-fn compare(setup: Setup, steps: &[Step]) {
-    let Some(tools) = comparable_etcd().and_then(|_| installed("python")) else { return };
-    if !has("etcdctl") {
-        return;
-    }
-    let python = &tools.join("bin/python");
+/// The interpreter that has the client libraries. Skips the test if that or another tool is missing.
+fn find_python() -> Option<PathBuf> {
+    comparable_etcd()?;
+    let tools = installed("python")?;
+    has("etcdctl").then(|| tools.join("bin/python"))
+}
+
+fn compare(python: &Path, setup: Setup, steps: &[Step]) {
     let [etcd, dkv] = thread::scope(|scope| {
         [System::Etcd, System::Dkv]
             .map(|system| scope.spawn(move || losses(system, setup, steps, python)))
@@ -128,20 +129,25 @@ fn compare(setup: Setup, steps: &[Step]) {
 #[test]
 #[ignore = "gate"]
 fn clients_survive_the_outages_of_a_cluster() {
-    compare(Setup { members: 3, has_users: false }, &[ReturnAlone(2), LoseQuorum]);
+    let Some(python) = &find_python() else { return };
+    compare(python, Setup { members: 3, has_users: false }, &[ReturnAlone(2), LoseQuorum]);
 }
 
 #[test]
 #[ignore = "gate"]
 fn users_survive_a_restart_and_the_expiry_of_their_tokens() {
-    compare(Setup { members: 1, has_users: true }, &[Crash(1), Compact, SetPassword, ExpireTokens, Burst(8)]);
+    let Some(python) = &find_python() else { return };
+    compare(
+        python,
+        Setup { members: 1, has_users: true },
+        &[Crash(1), Compact, SetPassword, ExpireTokens, Burst(8)],
+    );
 }
 
 #[test]
+#[ignore = "nightly"]
 fn clients_survive_all_disturbances_in_every_setup() {
-    if env::var_os("ALL_DISTURBANCES").is_none() {
-        return;
-    }
+    let Some(python) = &find_python() else { return };
     thread::scope(|scope| {
         for (members, has_users) in [(1, false), (1, true), (3, false), (3, true)] {
             let mut outages = vec![Restart(1), Crash(1)];
@@ -154,7 +160,7 @@ fn clients_survive_all_disturbances_in_every_setup() {
                 steps.extend([SetPassword, ExpireTokens]);
             }
             steps.extend([Burst(100), OutliveLeases]);
-            scope.spawn(move || compare(Setup { members, has_users }, &steps));
+            scope.spawn(move || compare(python, Setup { members, has_users }, &steps));
         }
     });
 }
