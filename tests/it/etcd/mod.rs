@@ -167,10 +167,6 @@ fn clients_cannot_tell_dkv_from_etcd() {
 #[test]
 #[ignore = "gate"]
 fn clients_cannot_tell_a_takeover_from_etcd() {
-    if env::var_os("DIFFERENTIAL_OPERATIONS").is_none() {
-        eprintln!("skipped: set DIFFERENTIAL_OPERATIONS to run this nightly test");
-        return;
-    }
     compare_with_etcd(System::Follower);
 }
 

@@ -28,11 +28,13 @@ const ARGUMENTS: &str = "PLANTED_ARGUMENTS";
 const SLOW_START: Duration = Duration::from_secs(8);
 
 /// Writes a program to `folder` that runs like `dkv serve`, with `bug` injected.
+///
+/// A test binary can only start in a test. The program starts in one that first asks for [`requested_server`].
 pub(super) fn program_with(bug: &str, folder: &Path) -> PathBuf {
     let tests = env::current_exe().unwrap_or_else(|error| panic!("{error}"));
     let text = format!(
         "{BUG}={bug} {ARGUMENTS}=\"$*\" exec '{}' --exact \
-         torture::mistaken::serves_with_a_mistake --nocapture",
+         torture::planted_mistakes_are_convicted --include-ignored --nocapture",
         tests.display()
     );
     script(&folder.join("mistaken"), &text)
@@ -48,10 +50,20 @@ pub(super) fn script(program: &Path, line: &str) -> PathBuf {
     program.to_owned()
 }
 
-/// The entry point of the faulty servers that other tests start. It does nothing unless the environment names a bug.
-#[test]
-fn serves_with_a_mistake() {
-    let (Ok(bug), Ok(arguments)) = (env::var(BUG), env::var(ARGUMENTS)) else { return };
+/// The faulty server that a [program](program_with) has started this process to be.
+pub(super) struct Request {
+    bug: String,
+    arguments: String,
+}
+
+/// `None` in the process of an ordinary test.
+pub(super) fn requested_server() -> Option<Request> {
+    Some(Request { bug: env::var(BUG).ok()?, arguments: env::var(ARGUMENTS).ok()? })
+}
+
+/// Runs the faulty server until it stops.
+pub(super) fn serve(request: Request) {
+    let Request { bug, arguments } = request;
     // The first argument is the subcommand.
     let arguments: Vec<OsString> = arguments.split(' ').skip(1).map(OsString::from).collect();
     let status = if bug == "syncs-later" {

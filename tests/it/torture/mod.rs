@@ -216,6 +216,9 @@ const ATTEMPTS: u64 = 12;
 #[test]
 #[ignore = "gate"]
 fn planted_mistakes_are_convicted() {
+    if let Some(request) = mistaken::requested_server() {
+        return mistaken::serve(request);
+    }
     let detect = |(bug, faults)| {
         let scratch = Scratch::new(bug);
         let program = program_with(bug, scratch.path());

@@ -281,7 +281,6 @@ fn the_backup_of_a_sharded_cluster_is_refused() {
 }
 
 #[test]
-#[cfg_attr(not(target_os = "linux"), ignore = "reads the peak memory from /proc")]
 #[ignore = "gate"]
 fn a_larger_backup_needs_no_more_memory_and_an_interrupt_leaves_nothing() {
     let Some(scratch) = scratch("export-memory") else { return };

@@ -1,6 +1,4 @@
 //! A Kubernetes control plane moves from etcd to dkv through etcd's snapshot, and back through an export.
-//!
-//! The test starts three control planes in turn, so it runs only if `KUBERNETES_MIGRATION` is set, as in `.ci/nightly`.
 
 use std::collections::BTreeMap;
 
@@ -83,11 +81,8 @@ fn assert_watch_continues(api: &Api, created: &mut Vec<Value>, name: &str) {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_control_plane_moves_to_dkv_and_back_and_keeps_its_resource_versions() {
-    if std::env::var_os("KUBERNETES_MIGRATION").is_none() {
-        eprintln!("skipped: set KUBERNETES_MIGRATION=1 to run this nightly test");
-        return;
-    }
     let Some(tools) = installed("kubernetes").filter(|_| has_all(&["curl", "etcd", "etcdctl", "etcdutl"]))
     else {
         return;

@@ -1,6 +1,4 @@
 //! Two API servers move from etcd to dkv one at a time during a takeover, while their clients keep working.
-//!
-//! The test starts four API servers, so it runs only if `KUBERNETES_MIGRATION` is set, as in `.ci/nightly`.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::{self, JoinHandle};
@@ -164,11 +162,8 @@ fn leased_key(cluster: &Cluster) -> Value {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn two_api_servers_move_to_dkv_without_downtime() {
-    if std::env::var_os("KUBERNETES_MIGRATION").is_none() {
-        eprintln!("skipped: set KUBERNETES_MIGRATION=1 to run this nightly test");
-        return;
-    }
     let Some(tools) = installed("kubernetes").filter(|_| has_all(&["curl", "etcd", "etcdctl"])) else {
         return;
     };

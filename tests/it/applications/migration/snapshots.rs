@@ -148,7 +148,6 @@ fn a_damaged_file_is_refused() {
 }
 
 #[test]
-#[cfg_attr(not(target_os = "linux"), ignore = "reads the peak memory from /proc")]
 #[ignore = "gate"]
 fn a_larger_snapshot_needs_no_more_memory_and_leaves_no_temporary_store() {
     let Some(scratch) = scratch("memory") else { return };
