@@ -37,7 +37,8 @@ fn counts(report: &Report) -> (usize, usize, usize) {
 
 #[test]
 #[ignore = "gate"]
-fn quick_configurations_are_exhausted_with_their_pinned_counts() {
+fn quick_configurations_are_exhausted_with_their_pinned_counts_and_take_every_kind_of_action() {
+    let mut unused: BTreeSet<&str> = Action::KINDS.into_iter().collect();
     for configuration in of_set(Set::Quick) {
         let name = configuration.name;
         let first = run::<Shipped>(name);
@@ -50,7 +51,11 @@ fn quick_configurations_are_exhausted_with_their_pinned_counts() {
             let every = first.distinct_states as u64;
             assert_eq!(first.convergence.0, every, "{name}: convergence is checked from every state");
         }
+        for (kind, _) in first.actions.iter().filter(|(_, count)| *count > 0) {
+            unused.remove(kind);
+        }
     }
+    assert_eq!(unused, BTreeSet::new(), "no quick configuration has these kinds of action");
 }
 
 /// An independent checker must find the same states in the same model.
@@ -167,20 +172,6 @@ fn every_property_has_situations_in_which_it_could_break() {
             );
         }
     }
-}
-
-#[test]
-#[ignore = "gate"]
-fn every_kind_of_action_has_a_configuration() {
-    let mut unused: BTreeSet<&str> = Action::KINDS.into_iter().collect();
-    for configuration in of_set(Set::Quick) {
-        let report = check::<Shipped>(&configuration, None);
-        let taken = report.actions.iter().filter(|(_, count)| *count > 0);
-        taken.for_each(|(kind, _)| {
-            unused.remove(kind);
-        });
-    }
-    assert_eq!(unused, BTreeSet::new(), "no quick configuration has these");
 }
 
 #[test]
