@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::ops::RangeBounds;
 
 use dkv::host::Shipped;
 use dkv::machine::ReferenceEngine;
@@ -9,10 +10,13 @@ use dkv::sim::servers::{Feature, Plan, Property, Situation};
 use dkv::sim::{Run, links, servers, shards};
 use dkv::state_machine::RuleSet;
 
-use crate::cases::{caught, root, size};
+use crate::cases::{caught, root};
 
 /// The tests of injected bugs run the seeds from 0 on.
 const FIRST_SEED: u64 = 1_000_000;
+
+/// The longest run of `failed.txt` that the quick tier repeats.
+const QUICK_STEPS_MAX: u64 = 100_000;
 
 fn run_servers(plan: Plan, steps: u64) -> servers::Report {
     let mut run = servers::Run::<_, Shipped>::of_plan(plan, ReferenceEngine::default());
@@ -53,21 +57,45 @@ fn assert_all_clean(simulator: &str, seeds: u64, steps: u64) {
 
 #[test]
 fn short_runs_of_raft_are_clean() {
-    assert_all_clean("raft", size(100, 5000), 2000);
+    assert_all_clean("raft", 100, 2000);
+}
+
+#[test]
+#[ignore = "gate"]
+fn many_short_runs_of_raft_are_clean() {
+    assert_all_clean("raft", 5000, 2000);
 }
 
 #[test]
 fn long_runs_of_raft_are_clean() {
-    assert_all_clean("raft", 2, size(50_000, 1_000_000));
+    assert_all_clean("raft", 2, 50_000);
 }
 
-/// The short variant has too few seeds for the rare combinations. If a change makes one of them rarer, raise its rate.
 #[test]
+#[ignore = "gate"]
+fn very_long_runs_of_raft_are_clean() {
+    assert_all_clean("raft", 2, 1_000_000);
+}
+
+/// These seeds are too few for the rare combinations.
+#[test]
+fn runs_of_servers_are_clean_and_reach_most_things() {
+    assert_servers_clean(100, 40);
+}
+
+/// If a change makes a combination too rare for these seeds, raise its rate.
+#[test]
+#[ignore = "gate"]
 fn runs_of_servers_are_clean_and_reach_everything() {
+    assert_servers_clean(2000, 0);
+}
+
+/// The runs may miss at most `unreached_max` commands, situations and pairs of features.
+fn assert_servers_clean(seeds: u64, unreached_max: usize) {
     let mut commands = BTreeSet::new();
     let mut situations = BTreeSet::new();
     let mut pairs = BTreeSet::new();
-    for seed in FIRST_SEED..FIRST_SEED + size(100, 2000) {
+    for seed in FIRST_SEED..FIRST_SEED + seeds {
         let replay = format!("To see its steps, run: dkv sim servers --seed {seed} --trace");
         let report = caught(|| run_servers(Plan::of_seed(seed), 2000))
             .unwrap_or_else(|panic| panic!("{panic}\n{replay}"));
@@ -81,14 +109,24 @@ fn runs_of_servers_are_clean_and_reach_everything() {
         Vec::from_iter(Situation::ALL.iter().filter(|situation| !situations.contains(*situation)));
     let pairs = Vec::from_iter(Feature::pairs().filter(|pair| !pairs.contains(pair)));
     let unreached = commands.len() + situations.len() + pairs.len();
-    assert!(unreached <= size(40, 0), "not reached: {commands:?}, {situations:?}, {pairs:?}");
+    assert!(unreached <= unreached_max, "not reached: {commands:?}, {situations:?}, {pairs:?}");
+}
+
+#[test]
+fn upgrades_with_late_members_are_clean() {
+    assert_upgrades_clean(80);
+}
+
+#[test]
+#[ignore = "gate"]
+fn many_upgrades_with_late_members_are_clean() {
+    assert_upgrades_clean(2000);
 }
 
 /// Few of the ordinary seeds have both an old release and a member that starts late.
-#[test]
-fn upgrades_with_late_members_are_clean() {
+fn assert_upgrades_clean(seeds: u64) {
     let mut situations = BTreeSet::new();
-    for seed in FIRST_SEED..FIRST_SEED + size(80, 2000) {
+    for seed in FIRST_SEED..FIRST_SEED + seeds {
         let features = if seed % 2 == 0 { "upgrades" } else { "upgrades,membership,disk" };
         let mut plan = Plan::of_seed(seed);
         plan.features = features.parse().expect("they combine");
@@ -151,12 +189,23 @@ fn a_failure_of_servers_shrinks_to_the_features_and_turns_that_it_needs() {
 #[test]
 #[ignore = "gate"]
 fn runs_of_shards_and_links_are_clean() {
-    assert_all_clean("shards", size(5, 50), 0);
-    assert_all_clean("links", size(5, 50), 0);
+    assert_all_clean("shards", 50, 0);
+    assert_all_clean("links", 50, 0);
 }
 
 #[test]
 fn seeds_that_failed_are_clean() {
+    assert_failed_seeds_clean(..=QUICK_STEPS_MAX);
+}
+
+#[test]
+#[ignore = "gate"]
+fn long_seeds_that_failed_are_clean() {
+    assert_failed_seeds_clean(QUICK_STEPS_MAX + 1..);
+}
+
+/// Runs the seeds of `failed.txt` that have one of these numbers of steps.
+fn assert_failed_seeds_clean(lengths: impl RangeBounds<u64>) {
     let text = fs::read_to_string(root().join("tests/seeds/failed.txt")).expect("the file exists");
     let lines: Vec<_> =
         text.lines().filter(|line| !line.starts_with('#') && !line.trim().is_empty()).collect();
@@ -167,7 +216,7 @@ fn seeds_that_failed_are_clean() {
         };
         let [seed, steps] =
             [seed, steps].map(|word| word.parse::<u64>().unwrap_or_else(|error| panic!("{error}: {line:?}")));
-        if steps <= size(100_000, u64::MAX) {
+        if lengths.contains(&steps) {
             assert_clean(simulator, seed, steps);
         }
     }
