@@ -14,11 +14,11 @@ fn account_commands_and_the_audit_log_keep_their_output() {
         let flags =
             format!("{} --audit-log audit --audit-requests all", initial_cluster(&[("a", free_port())]));
         let member = dkv.serve("a", &flags, &[]);
-        dkv.retry(&member, "lease grant 3600");
+        dkv.request(&member, "lease grant 3600");
         // An audit line lists only the first keys of a transaction.
         let puts = String::from_iter((0..100).map(|number| format!(" 'put key/{number} value'")));
-        dkv.retry(&member, &format!("txn then {puts} else {puts}"));
-        dkv.retry(&member, "del key/ --prefix");
+        dkv.request(&member, &format!("txn then {puts} else {puts}"));
+        dkv.request(&member, "del key/ --prefix");
         facts.add_requests(
             dkv,
             &member,

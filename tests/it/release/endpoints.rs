@@ -7,6 +7,7 @@ use std::fs;
 use super::program::{Program, Response, eventually, http, initial_cluster, start};
 use super::survey::{Facts, assert_covers};
 use super::{json, read};
+use crate::kit::{Fault, await_ready};
 use crate::server::free_port;
 
 const PROBES: &[&str] = &[
@@ -49,8 +50,9 @@ fn a_member_keeps_its_routes_metrics_and_log_keys() {
         let flags = format!("{flags} --warning-unary-request-duration 1ns");
         let a = dkv.serve("a", &flags, &[("DKV_LOG_FORMAT", "json")]);
         let b = dkv.serve("b", &cluster, &[]);
-        for line in ["move-leader a", "put key value", "get key", "del key", "status", "member list"] {
-            dkv.retry(&a, line);
+        dkv.request_despite(Fault::Transfer, &a, "move-leader a");
+        for line in ["put key value", "get key", "del key", "status", "member list"] {
+            dkv.request(&a, line);
         }
         eventually("the hash of the store", || {
             let status: String = http(a.port, "GET /status", "", "").body.collect();
@@ -99,7 +101,7 @@ const GATEWAY: &[(&str, &str)] = &[
 fn the_gateway_keeps_its_routes() {
     assert_covers("gateway", |dkv, facts| {
         let member = dkv.serve("a", &initial_cluster(&[("a", free_port())]), &[]);
-        dkv.retry(&member, "lease grant 3600");
+        dkv.request(&member, "lease grant 3600");
         // A malformed body shows that a route exists, and changes nothing.
         let exists = |request: &str| http(member.port, request, "", "?").status != "404";
         assert!(!exists("POST /v3/kv/absent"));
@@ -122,8 +124,8 @@ fn survey_demo(dkv: &Program, facts: &mut Facts) {
     let (up, line) = start(&mut up, "/#").expect("dkv up prints the address of its page");
     let secret = line.split_once("/#").and_then(|(_, rest)| rest.split(' ').next()).unwrap_or_default();
     let authorization = format!("Authorization: Bearer {secret}\r\n");
-    let write = || Some(http(port, "POST /write/n1", &authorization, "")).filter(|put| put.status == "200");
-    add_response(facts, "POST /write/n1", eventually("a write", write));
+    await_ready(clients);
+    add_response(facts, "POST /write/n1", http(port, "POST /write/n1", &authorization, ""));
     let faults = r#"{"apart": [], "down": [], "slow": ["n1"]}"#;
     add_response(facts, "PUT /faults", http(port, "PUT /faults", &authorization, faults));
     add_response(facts, "PUT /faults (no secret)", http(port, "PUT /faults", "", faults));

@@ -6,19 +6,32 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
-use super::program::{Member, eventually, http};
+use super::program::{Member, http};
 use super::{assert_includes, items, json, text};
+use crate::kit::{Fault, despite};
 
 /// The `Authorization` header of each user of the fixtures. The empty name has none.
-pub(super) struct Logins(pub(super) BTreeMap<&'static str, String>);
+struct Logins(BTreeMap<&'static str, String>);
 
-/// Sends a call until the cluster is available, and returns the answer or the error.
-pub(super) fn call(member: &Member, header: &str, path: &str, request: &Value) -> Value {
-    eventually(path, || {
+/// Repeats a call while `fault` explains that the cluster is unavailable. Returns the answer, or any other error.
+pub(super) fn call_despite(
+    fault: Fault,
+    member: &Member,
+    header: &str,
+    path: &str,
+    request: &Value,
+) -> Value {
+    despite(fault, || {
         let response = http(member.port, &format!("POST /v3/{path}"), header, &request.to_string());
         let is_available = !["503", "504"].contains(&response.status.as_str());
-        is_available.then(|| json(response.body.collect::<String>().as_bytes()))
+        let body = response.body.collect::<String>();
+        if is_available { Ok(json(body.as_bytes())) } else { Err(body) }
     })
+}
+
+/// A call to a member that has just restarted from a frozen directory.
+pub(super) fn call(member: &Member, header: &str, path: &str, request: &Value) -> Value {
+    call_despite(Fault::Restart, member, header, path, request)
 }
 
 /// Sends a call once, and returns the answer or the error.
@@ -42,7 +55,7 @@ fn header(user: &str, login: &Value) -> String {
 }
 
 impl Logins {
-    pub(super) fn new(member: &Member) -> Logins {
+    fn new(member: &Member) -> Logins {
         let mut headers = BTreeMap::from([("", String::new())]);
         for user in ["root", "app"] {
             let login = call(member, "", "auth/authenticate", &credentials(user));

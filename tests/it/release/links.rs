@@ -28,14 +28,15 @@ const MERGED: [(&str, &str); 6] = [
 ];
 
 fn link_status(dkv: &Program, member: &Member) -> Value {
-    json(&dkv.retry(member, "geo status --json"))["links"][0].take()
+    json(&dkv.request(member, "geo status --json"))["links"][0].take()
 }
 
 /// Links the two clusters, and returns the output of both commands.
 fn link(dkv: &Program, members: &[Member; 2]) -> [Vec<u8>; 2] {
     [(0, 1), (1, 0)].map(|(own, other)| {
+        members[other].await_start();
         let line = format!("geo link {} {} --prefix global/ --json", NAMES[other], members[other].endpoint());
-        dkv.retry(&members[own], &line)
+        dkv.request(&members[own], &line)
     })
 }
 
@@ -59,9 +60,9 @@ fn assert_converge(dkv: &Program, members: &[Member; 2], release: Release) {
     }
     for (own, other) in [(0, 1), (1, 0)] {
         let key = format!("global/merged-{}", NAMES[other]);
-        dkv.retry(&members[own], &format!("put {key} new"));
+        dkv.request(&members[own], &format!("put {key} new"));
         eventually(&key, || {
-            dkv.retry(&members[other], &format!("get {key}")).ends_with(b"\nnew\n").then_some(())
+            dkv.request(&members[other], &format!("get {key}")).ends_with(b"\nnew\n").then_some(())
         });
     }
 }

@@ -3,7 +3,7 @@
 //! `DKV_OLD_RELEASE` names the program of every second member, which must be release 0.1.1 or later.
 //! `.ci/nightly upgrade` sets it. Without it, all members run this build.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::env;
 use std::path::Path;
 
@@ -12,9 +12,10 @@ use dkv::machine::Level;
 use serde_json::{Value, json};
 
 use super::fixtures::RELEASES;
-use super::gateway::{Logins, call};
+use super::gateway::{call_despite, call_once, log_in};
 use super::program::{Member, Program, eventually, http, initial_cluster};
 use super::{get_json, items, json};
+use crate::kit::{Fault, await_ready};
 use crate::server::free_port;
 
 /// A data group has three replicas, so one of four members reaches it only through the others.
@@ -24,7 +25,8 @@ const PERMISSION_DENIED: u64 = 7;
 
 struct Mixed {
     members: [Member; 4],
-    logins: Logins,
+    /// The `Authorization` header of each user.
+    logins: BTreeMap<&'static str, String>,
     programs: [Program; 2],
 }
 
@@ -32,7 +34,14 @@ fn bytes(text: &str) -> String {
     BASE64_STANDARD.encode(text)
 }
 
-fn succeed(member: &Member, headers: &str, path: &str, request: &Value) -> Value {
+/// Sends a call with these headers to this path, and returns the answer or the error.
+type Call = fn(&Member, &str, &str, &Value) -> Value;
+
+fn call_during_move(member: &Member, headers: &str, path: &str, request: &Value) -> Value {
+    call_despite(Fault::MembershipChange, member, headers, path, request)
+}
+
+fn succeed(call: Call, member: &Member, headers: &str, path: &str, request: &Value) -> Value {
     let response = call(member, headers, path, request);
     assert!(response["code"].is_null(), "{path} {request}: {response}");
     response
@@ -58,8 +67,9 @@ impl Mixed {
             eventually("the old release's level", || {
                 (get_json(member, "/status")["level"] == level).then_some(())
             });
+            await_ready(member.port);
         }
-        programs[1].retry(&members[1], "config set open-join off");
+        programs[1].ask(&members[1], "config set open-join off");
         let permission = json!({"permType": "READWRITE", "key": bytes("app/"), "range_end": bytes("app0")});
         let mut changes = Vec::new();
         for name in ["root", "app"] {
@@ -69,24 +79,24 @@ impl Mixed {
         }
         changes.extend([("role/grant", json!({"name": "app", "perm": permission})), ("enable", json!({}))]);
         for ((path, request), member) in changes.iter().zip(members.iter().cycle()) {
-            // A repeated call may find its change done. The logins and the writes show that all took effect.
-            call(member, "", &format!("auth/{path}"), request);
+            succeed(call_once, member, "", &format!("auth/{path}"), request);
         }
-        Mixed { logins: Logins::new(&members[0]), members, programs }
+        let logins = BTreeMap::from(["root", "app"].map(|user| (user, log_in(&members[0], user))));
+        Mixed { logins, members, programs }
     }
 
     /// Writes through each member, and sees the write in a watch at every member.
-    fn write_everywhere(&self, round: usize) {
-        let app = &self.logins.0["app"];
+    fn write_everywhere(&self, round: usize, call: Call) {
+        let app = &self.logins["app"];
         for (name, member) in NAMES.iter().zip(&self.members) {
             let key = |number: u32| bytes(&format!("app/{round}/{name}/{number}"));
             let put = |number: u32| json!({"key": key(number), "value": bytes(name), "prev_kv": true});
             let puts = Vec::from_iter((0..8).map(|number| json!({"request_put": put(number)})));
-            succeed(member, app, "kv/txn", &json!({"success": puts}));
-            let written = succeed(member, app, "kv/put", &put(0));
+            succeed(call, member, app, "kv/txn", &json!({"success": puts}));
+            let written = succeed(call, member, app, "kv/put", &put(0));
             assert_eq!(written["prev_kv"]["value"], bytes(name));
-            succeed(member, app, "kv/deleterange", &json!({"key": key(1), "range_end": key(4)}));
-            let left = succeed(member, app, "kv/range", &json!({"key": key(0), "range_end": key(9)}));
+            succeed(call, member, app, "kv/deleterange", &json!({"key": key(1), "range_end": key(4)}));
+            let left = succeed(call, member, app, "kv/range", &json!({"key": key(0), "range_end": key(9)}));
             assert_eq!(left["count"], "5");
             assert_eq!(
                 call(member, app, "kv/put", &json!({"key": bytes("other")}))["code"],
@@ -107,10 +117,12 @@ impl Mixed {
 
     /// Waits until `replicas` members return a hash, and all return the same.
     fn assert_equal_hashes(&self, metadata: &str, replicas: usize) {
-        let headers = format!("{}{metadata}", self.logins.0["root"]);
+        let headers = format!("{}{metadata}", self.logins["root"]);
         eventually(&format!("equal hashes {metadata}"), || {
-            let answers =
-                self.members.iter().map(|member| call(member, &headers, "maintenance/hashkv", &json!({})));
+            let answers = self
+                .members
+                .iter()
+                .map(|member| call_once(member, &headers, "maintenance/hashkv", &json!({})));
             let hashes = Vec::from_iter(answers.filter_map(|answer| answer["hash"].as_u64()));
             (hashes.len() == replicas && BTreeSet::from_iter(hashes).len() == 1).then_some(())
         });
@@ -121,17 +133,18 @@ impl Mixed {
 #[ignore = "gate"]
 fn a_cluster_with_users_has_one_hash_whichever_release_leads() {
     let cluster = Mixed::start("mixed-users", "");
-    let root = &cluster.logins.0["root"];
+    let root = &cluster.logins["root"];
     for (round, leader) in cluster.members[..2].iter().enumerate() {
         eventually("the transfer of leadership", || {
-            let status = succeed(leader, root, "maintenance/status", &json!({}));
+            let status = succeed(call_once, leader, root, "maintenance/status", &json!({}));
             let id = &status["header"]["member_id"];
             for member in &cluster.members {
-                call(member, root, "maintenance/transfer-leadership", &json!({"targetID": id}));
+                call_once(member, root, "maintenance/transfer-leadership", &json!({"targetID": id}));
             }
             (status["leader"] == *id).then_some(())
         });
-        cluster.write_everywhere(round);
+        cluster.members.iter().for_each(|member| await_ready(member.port));
+        cluster.write_everywhere(round, call_once);
         cluster.assert_equal_hashes("", NAMES.len());
     }
     // The steps of an upgrade wait for this after each member.
@@ -144,9 +157,9 @@ fn a_cluster_with_users_has_one_hash_whichever_release_leads() {
 fn each_group_of_a_sharded_cluster_has_one_hash_after_a_move() {
     let cluster = Mixed::start("mixed-shards", "--shards 3");
     let member = &cluster.members[1];
-    cluster.write_everywhere(0);
-    cluster.programs[1].retry(member, "shard add --user root:root-password");
-    cluster.write_everywhere(1);
+    cluster.write_everywhere(0, call_once);
+    cluster.programs[1].ask(member, "shard add --user root:root-password");
+    cluster.write_everywhere(1, call_during_move);
     let report = get_json(member, "/shards");
     assert!(items(&report["groups"]).len() >= 4, "{report}");
     for group in items(&report["groups"]) {

@@ -10,6 +10,7 @@ use super::fixtures::V0_1_2;
 use super::program::{eventually, http, initial_cluster, wait_while};
 use super::survey::assert_covers;
 use super::{get_json, items, json, metric};
+use crate::kit::await_ready;
 use crate::server::{free_port, succeed};
 
 #[test]
@@ -17,8 +18,8 @@ fn the_reports_of_load_and_space_keep_their_output() {
     assert_covers("operations", |dkv, facts| {
         let flags = "--engine redb --quota-backend-bytes 100000 --backup-to absent/target";
         let member = dkv.serve("a", &format!("{} {flags}", initial_cluster(&[("a", free_port())])), &[]);
-        dkv.retry(&member, "lease grant 3600");
-        let put = || dkv.retry(&member, "put app/key value");
+        dkv.request(&member, "lease grant 3600");
+        let put = || dkv.request(&member, "put app/key value");
         let status = eventually("a period with requests", || {
             put();
             let status = get_json(&member, "/status");
@@ -29,7 +30,7 @@ fn the_reports_of_load_and_space_keep_their_output() {
         facts.add_json("GET /status, requests", &status["requests"]);
         let top = eventually("a sample with a put", || {
             thread::scope(|scope| {
-                let sampler = scope.spawn(|| json(&dkv.retry(&member, "top --interval 200ms --json")));
+                let sampler = scope.spawn(|| json(&dkv.request(&member, "top --interval 200ms --json")));
                 while !sampler.is_finished() {
                     put();
                 }
@@ -60,7 +61,8 @@ fn the_reports_of_load_and_space_keep_their_output() {
         let alarms = eventually("the alarm NOSPACE", || {
             count += 1;
             dkv.run(&format!("put large/{count} {value} --endpoints {}", member.endpoint()));
-            Some(json(&dkv.retry(&member, "alarm list --json"))).filter(|list| list["alarms"][0].is_object())
+            Some(json(&dkv.request(&member, "alarm list --json")))
+                .filter(|list| list["alarms"][0].is_object())
         });
         facts.add_json("alarm list", &alarms);
         facts.add_json("GET /status, backups", &get_json(&member, "/status")["backups"]);
@@ -129,7 +131,8 @@ fn a_member_with_tls_keeps_its_metrics_and_clients_keep_their_variables() {
         let mut put = dkv.command("put key value");
         put.env("DKV_ENDPOINTS", member.endpoint()).env("DKV_CACERT", "certs/ca.crt");
         put.env("DKV_CERT", "certs/client.crt").env("DKV_KEY", "certs/client.key");
-        eventually("a put with the variables", || put.output().ok().filter(|output| output.status.success()));
+        await_ready(metrics);
+        succeed(&mut put);
         add_metrics(facts, http(metrics, "GET /metrics", "", ""), |sample| sample.starts_with("dkv_tls_"));
         let status: String = http(metrics, "GET /status", "", "").body.collect();
         facts.add_json("GET /status, certificates", &json(status.as_bytes())["certificates"]);

@@ -8,9 +8,10 @@ use super::fixtures::{V0_1_0, V0_1_1};
 use super::program::{eventually, initial_cluster, start};
 use super::stored::unpack;
 use super::survey::{Facts, assert_covers};
-use super::{json, read, text};
+use super::{items, json, read, text};
 use crate::browser::Guest;
 use crate::directory::copy;
+use crate::kit::Fault;
 use crate::programs::kill;
 use crate::server::{free_port, succeed};
 
@@ -21,7 +22,9 @@ fn client_commands_keep_their_output() {
         let [a, b, c, moved] = [(); 4].map(|()| free_port());
         let cluster = initial_cluster(&[("a", a), ("b", b)]);
         let (first, second) = (dkv.serve("a", &cluster, &[]), dkv.serve("b", &cluster, &[]));
-        dkv.retry(&first, "move-leader a");
+        dkv.request_despite(Fault::Transfer, &first, "move-leader a");
+        first.await_start();
+        second.await_start();
         let ask = |facts: &mut Facts, subject, line: &str| {
             facts.add_run(dkv, subject, &format!("{line} --endpoints {}", first.endpoint()))
         };
@@ -53,7 +56,13 @@ fn client_commands_keep_their_output() {
         ask(facts, "member add", &format!("member add c 127.0.0.1:{c} --learner --json"));
         let cluster = initial_cluster(&[("a", a), ("b", b), ("c", c)]);
         let third = dkv.serve("c", &format!("{cluster} --initial-cluster-state existing"), &[]);
-        facts.add_json_lines("member promote", &dkv.retry(&first, "member promote c --json"));
+        // A new member gets its name when its first entry is applied.
+        eventually("the name of the new member", || {
+            let list = json(&dkv.ask(&first, "member list --json"));
+            items(&list["members"]).iter().any(|member| member["name"] == "c")
+        });
+        let promoted = dkv.request_despite(Fault::MembershipChange, &first, "member promote c --json");
+        facts.add_json_lines("member promote", &promoted);
         let stopped = third.endpoint();
         drop(third);
         ask(facts, "member update", &format!("member update c 127.0.0.1:{moved} --json"));
@@ -138,14 +147,14 @@ fn commands_of_feature_level_2_keep_their_output() {
         let [member, target] = ["a", "b"].map(|name| {
             dkv.serve(name, &format!("{} --region eu", initial_cluster(&[(name, free_port())])), &[])
         });
-        let granted = json(&dkv.retry(&member, "lease grant 3600 --json"));
+        let granted = json(&dkv.request(&member, "lease grant 3600 --json"));
         facts.add_json("lease grant", &granted);
         let lease = text(&granted["id"]);
         for value in ["first", "second"] {
-            dkv.retry(&member, &format!("put key {value} --lease {lease}"));
+            dkv.request(&member, &format!("put key {value} --lease {lease}"));
         }
         facts.add_watch(dkv, &member, "watch key --rev 3 --prev-kv --json");
-        dkv.retry(&target, "lease grant 3600");
+        dkv.request(&target, "lease grant 3600");
         let import = format!("import --from {} --once --json", member.endpoint());
         facts.add_requests(
             dkv,

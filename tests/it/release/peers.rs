@@ -26,6 +26,7 @@ use super::program::{Program, connect, eventually, http, initial_cluster};
 use super::stored::unpack;
 use super::{json, read};
 use crate::browser::PATIENCE;
+use crate::kit::Fault;
 use crate::server::free_port;
 
 const HANDSHAKE_BYTES: usize = 88;
@@ -214,9 +215,9 @@ fn a_leader_answers_a_membership_change_as_the_release_did() {
     let a = free_port();
     let cluster = initial_cluster(&[("a", a), ("b", free_port())]);
     let members = ["a", "b"].map(|name| dkv.serve(name, &cluster, &[]));
-    dkv.retry(&members[0], "move-leader a");
-    dkv.retry(&members[0], "put key value");
-    let status = json(&dkv.retry(&members[0], "status --json"));
+    dkv.request_despite(Fault::Transfer, &members[0], "move-leader a");
+    dkv.request(&members[0], "put key value");
+    let status = json(&dkv.request(&members[0], "status --json"));
     let id = status[0]["cluster"].as_str().and_then(|id| u64::from_str_radix(id, 16).ok());
     // The first captured change adds the learner 3 to the voters 1 and 2. Only the cluster id differs here.
     let Capture { mut sent, received } = captures("change-to-a").remove(0);

@@ -5,11 +5,11 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
-use std::thread;
-use std::time::{Duration, Instant};
 
 use crate::browser::{Guest, PATIENCE};
 use crate::directory::Scratch;
+use crate::kit::{Fault, await_latest_level, await_ready, despite, run};
+pub(crate) use crate::kit::{eventually, wait_while};
 use crate::programs::program;
 use crate::server::free_port;
 
@@ -72,10 +72,16 @@ impl Program {
         self.succeed(&format!("{line} --endpoints {}", member.endpoint()))
     }
 
-    /// Repeats a client command until it succeeds, for example while the cluster elects a leader.
-    pub(crate) fn retry(&self, member: &Member, line: &str) -> Vec<u8> {
+    /// Like [`Program::ask`], once the member has a quorum and its latest feature level.
+    pub(crate) fn request(&self, member: &Member, line: &str) -> Vec<u8> {
+        member.await_start();
+        self.ask(member, line)
+    }
+
+    /// Repeats a client command while `fault` explains its error.
+    pub(crate) fn request_despite(&self, fault: Fault, member: &Member, line: &str) -> Vec<u8> {
         let line = format!("{line} --endpoints {}", member.endpoint());
-        eventually(&line, || Some(self.run(&line)).filter(|output| output.status.success())).stdout
+        despite(fault, || run(&mut self.command(&line))).into_bytes()
     }
 
     /// Starts the member `name` on the directory of that name, and waits until it serves clients.
@@ -103,6 +109,12 @@ impl Member {
         format!("127.0.0.1:{}", self.port)
     }
 
+    /// Waits until this member has a quorum, and the highest feature level that it agrees to.
+    pub(crate) fn await_start(&self) {
+        await_ready(self.port);
+        await_latest_level(self.port);
+    }
+
     pub(crate) fn await_ready(&self) {
         eventually("a ready member", || {
             (http(self.port, "GET /readyz", "", "").status == "200").then_some(())
@@ -123,25 +135,6 @@ pub(crate) fn start(command: &mut Command, marker: &str) -> Option<(Guest, Strin
 pub(crate) fn initial_cluster(members: &[(&str, u16)]) -> String {
     let members: Vec<_> = members.iter().map(|(name, port)| format!("{name}=127.0.0.1:{port}")).collect();
     format!("--initial-cluster {}", members.join(","))
-}
-
-/// Polls until `attempt` returns a value.
-#[track_caller]
-pub(crate) fn eventually<T>(what: &str, mut attempt: impl FnMut() -> Option<T>) -> T {
-    let started = Instant::now();
-    loop {
-        if let Some(value) = attempt() {
-            return value;
-        }
-        assert!(started.elapsed() < PATIENCE, "timed out: {what}");
-        thread::sleep(Duration::from_millis(50));
-    }
-}
-
-/// Polls until a condition no longer holds.
-#[track_caller]
-pub(crate) fn wait_while(mut holds: impl FnMut() -> bool) {
-    eventually("the condition still holds", || (!holds()).then_some(()));
 }
 
 pub(crate) fn connect(port: u16) -> TcpStream {

@@ -89,10 +89,10 @@ fn assert_move_finishes(release: Release) {
     assert_answers_and_disable_auth(&members, &expected);
     let kvs = kvs.into();
     members.iter().for_each(|member| assert_has_the_keys(&dkv, member, &kvs));
-    let location = json(&dkv.retry(&members[0], &format!("shard list {LARGE_KEY} --json")));
+    let location = json(&dkv.request(&members[0], &format!("shard list {LARGE_KEY} --json")));
     assert_eq!(location["group"], expected["move"]["to"]);
-    dkv.retry(&members[1], &format!("put {LARGE_KEY} moved"));
-    assert!(dkv.retry(&members[2], &format!("get {LARGE_KEY}")).ends_with(b"\nmoved\n"));
+    dkv.request(&members[1], &format!("put {LARGE_KEY} moved"));
+    assert!(dkv.request(&members[2], &format!("get {LARGE_KEY}")).ends_with(b"\nmoved\n"));
 }
 
 #[test]
@@ -139,7 +139,7 @@ fn the_backup_restores_with_and_without_shards() {
 fn a_sharded_cluster_keeps_its_output_and_metrics() {
     assert_covers("shards", |dkv, facts| {
         let member = dkv.serve("a", &format!("{} --shards 2", initial_cluster(&[("a", free_port())])), &[]);
-        dkv.retry(&member, "put key value");
+        dkv.request(&member, "put key value");
         all_keys(dkv, &member);
         facts.add_requests(
             dkv,
@@ -153,7 +153,7 @@ fn a_sharded_cluster_keeps_its_output_and_metrics() {
                 ("lease grant", "lease grant 60"),
             ],
         );
-        let group = json(&dkv.retry(&member, "shard list key --json"))["group"].take();
+        let group = json(&dkv.request(&member, "shard list key --json"))["group"].take();
         facts.add_watch(dkv, &member, &format!("watch k --prefix --shard {group} --rev 1 --json"));
         add_response(facts, "GET /shards", http(member.port, "GET /shards", "", ""));
         add_response(facts, "GET /groups.js", http(member.port, "GET /groups.js", "", ""));

@@ -24,7 +24,7 @@ pub(crate) fn unpack(dkv: &Program) {
 }
 
 pub(super) fn all_keys(dkv: &Program, member: &Member) -> Value {
-    json(&dkv.retry(member, "get '' --prefix --json"))
+    json(&dkv.request(member, "get '' --prefix --json"))
 }
 
 /// Verifies the backup that `summary` describes, restores it with `flags`, and starts the only member `name`.
@@ -55,9 +55,9 @@ fn assert_has_the_data(dkv: &Program, members: &[Member], release: Release) {
         });
         assert_includes(&left["kvs"], &kvs.into(), "the keys without the lease");
     }
-    dkv.retry(&members[members.len() - 1], "put upgraded yes");
+    dkv.request(&members[members.len() - 1], "put upgraded yes");
     for member in members {
-        assert_eq!(dkv.retry(member, "get upgraded"), b"upgraded\nyes\n");
+        assert_eq!(dkv.request(member, "get upgraded"), b"upgraded\nyes\n");
     }
 }
 
@@ -83,7 +83,7 @@ fn each_killed_member_has_its_keys_without_a_quorum() {
             // A member without a quorum cannot have raised its level.
             assert_eq!(get_json(&member, "/status")["level"], release.level(), "{name} of {}", release.0);
             if release == V0_1_0 {
-                let keys = json(&dkv.retry(&member, "get '' --prefix --json --serializable"));
+                let keys = json(&dkv.ask(&member, "get '' --prefix --json --serializable"));
                 assert_includes(&keys, &expected["keys"], name);
             }
         }
@@ -100,10 +100,10 @@ fn the_killed_members_restart_as_a_cluster() {
             NAMES.map(|name| dkv.serve(name, &format!("{cluster} {}", release.engine_flag(name)), &[]));
         assert_has_the_data(&dkv, &members, release);
         for member in &members {
-            let list = json(&dkv.retry(member, "member list --json"));
+            let list = json(&dkv.request(member, "member list --json"));
             assert_includes(&list["members"], &expected["members"], release.0);
             if let Some(settings) = expected.get("settings") {
-                assert_includes(&json(&dkv.retry(member, "config get --json")), settings, release.0);
+                assert_includes(&json(&dkv.request(member, "config get --json")), settings, release.0);
             }
         }
     }

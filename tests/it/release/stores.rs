@@ -10,6 +10,7 @@ use super::fixtures::releases_with_level;
 use super::gateway::call;
 use super::program::{Member, Program, initial_cluster, wait_while};
 use super::{items, metric, text};
+use crate::kit::await_ready;
 use crate::server::free_port;
 
 const ENGINES: [EngineKind; 2] = [EngineKind::Redb, EngineKind::Fjall];
@@ -61,12 +62,14 @@ fn inspect(dkv: &Program, directory: &str, engine: EngineKind, level: u8) -> [Pl
 
 /// Asserts that a member has the hash that the release reported, and the value of each listed put.
 fn assert_has_the_values(dkv: &Program, member: &Member, expected: &Value) {
+    // The feature level stays low while a member is missing, so this waits only for the quorum.
+    await_ready(member.port);
     for put in items(&expected["puts"]) {
         let line = format!("get {} --rev {} --print-value-only", text(&put["key"]), put["revision"]);
         let mut value = text(&put["text"]).as_bytes().to_vec();
         value.resize(put["bytes"].as_u64().expect("the size is a number") as usize, 0);
         value.push(b'\n');
-        assert!(dkv.retry(member, &line) == value, "the value of {put} differs");
+        assert!(dkv.ask(member, &line) == value, "the value of {put} differs");
     }
     assert_eq!(call(member, "", "maintenance/hashkv", &json!({}))["hash"], expected["hash"]);
 }
@@ -103,7 +106,7 @@ fn a_half_done_conversion_finishes() {
             wait_while(|| metric(&member, "dkv_engine_converting") > 0.0);
             wait_while(|| metric(&member, "dkv_feature_level") < Level::LATEST.number().into());
             // The last step is durable only after a flush.
-            dkv.retry(&member, "defrag");
+            dkv.request(&member, "defrag");
             drop(member);
             let places = [32, 2].map(|apart| Places { apart, in_index: 0 });
             assert_eq!(inspect(&dkv, &name, engine, Level::LATEST.number()), places, "{name}");
