@@ -86,11 +86,13 @@ fn a_sharded_run_checks_transactions_while_slots_move() {
 
 #[test]
 #[ignore = "gate"]
-fn a_sharded_run_fails_if_it_ends_before_a_move_can_complete() {
-    let scratch = Scratch::new("torture-too-short");
-    let arguments = "--seed 1 --minutes 0.01 --clients 1 --nodes 1 --shards 2 --faults slow"
-        .split(' ')
-        .collect::<Vec<_>>();
+fn a_sharded_run_fails_if_too_little_was_done() {
+    let scratch = Scratch::new("torture-too-little");
+    // This server refuses every transaction across groups, however fast the machine is.
+    let server = script(&scratch.join("server"), &format!("exec '{}' \"$@\" --max-txn-ops 1", DKV));
+    let flags = "--seed 1 --minutes 0.01 --clients 1 --nodes 1 --shards 2 --faults slow --server";
+    let mut arguments = Vec::from_iter(flags.split(' '));
+    arguments.push(server.to_str().expect("the path is UTF-8"));
     let (status, summary) = torture(&scratch.join("out"), &arguments);
     assert_eq!(
         (status, &summary["findings"][0]["what"]),

@@ -148,3 +148,17 @@ impl Load {
         (findings.collect(), activity)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_run_without_a_completed_move_has_done_too_little() {
+        let mut activity = ShardActivity { cross_group_commits: 1, audits: 1, ..ShardActivity::default() };
+        let finding = activity.check_enough().expect("no move has completed");
+        assert!(finding.detail.starts_with("no move of slots completed:"), "{}", finding.detail);
+        activity.changes.slot_moves = 1;
+        assert!(activity.check_enough().is_none());
+    }
+}
