@@ -9,7 +9,7 @@ use serde_json::Value;
 use crate::kit::etcd::etcd_version;
 use crate::kit::programs::{kill, program};
 use crate::kit::releases::assert_keys_remain;
-use crate::kit::{DKV, Scratch, dkv, free_port, parse, succeed, take_turn};
+use crate::kit::{Scratch, dkv, dkv_path, free_port, parse, succeed, take_turn};
 
 fn new_scratch() -> Scratch {
     Scratch::new(&format!("bench-{}", free_port()))
@@ -81,7 +81,7 @@ fn the_large_benchmark_compares_each_engine_with_etcd() {
     if etcd_version().is_none() {
         return;
     }
-    let mut dkv = program(DKV);
+    let mut dkv = program(dkv_path());
     let arguments = format!("{KUBERNETES} --etcd --engine redb,fjall --settle-seconds 1 --json");
     let report = parse(&bench(&arguments, |plain| succeed(dkv.args(plain.get_args()))));
     let systems = list(&report["systems"]);

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 
 use crate::kit::programs::{has, program, skip};
-use crate::kit::{DKV, Member, Scratch, succeed};
+use crate::kit::{Member, Scratch, dkv_path, succeed};
 
 const MEMBERS: [&str; 3] = ["a", "b", "c"];
 const CLIENTS: &str = "bridge";
@@ -28,7 +28,7 @@ fn namespace(host: &str) -> String {
 /// A `dkv` command that runs in the namespace of `host`.
 fn dkv(host: &str, arguments: &[&str]) -> Command {
     let mut command = program("ip");
-    command.args(["netns", "exec", &namespace(host), DKV]).args(arguments);
+    command.args(["netns", "exec", &namespace(host), dkv_path()]).args(arguments);
     command
 }
 

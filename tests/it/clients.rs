@@ -10,7 +10,7 @@ use crate::kit::cases::size;
 use crate::kit::programs::{has, kill, program};
 use crate::kit::releases::assert_keys_remain;
 use crate::kit::{
-    DKV, Purpose, Up, cluster_ports, delay, dkv, eventually, output_with_input, succeed, take_turn,
+    Purpose, Up, cluster_ports, delay, dkv, dkv_path, eventually, output_with_input, succeed, take_turn,
     wait_while,
 };
 
@@ -79,7 +79,7 @@ fn one_command_compares_dkv_with_etcd() {
     }
     let _ports = take_turn(COMPARISON_PORTS);
     let data = env::temp_dir().join(format!("dkv-compare-{}", process::id()));
-    let mut compare = program(DKV);
+    let mut compare = program(dkv_path());
     let plot = data.join("plot.svg");
     compare.args(["bench", "compare", "--seconds=1", "--rounds=1", "--keys=600", "--rate=100", "--json"]);
     let names = size("put,sget", "put,put-one,get,sget,txn,get-own,put-tls,kubernetes,put-rate");
@@ -114,7 +114,7 @@ fn the_comparison_counts_the_work_of_a_baseline_too() {
     }
     let _ports = take_turn(COMPARISON_PORTS);
     let data = env::temp_dir().join(format!("dkv-baseline-{}", process::id()));
-    let dkv = DKV;
+    let dkv = dkv_path();
     let mut compare = program(dkv);
     compare.args([
         "bench",
@@ -145,7 +145,7 @@ fn the_comparison_counts_the_work_of_a_baseline_too() {
 /// A script must be able to tell a usage error from a regression, whose exit code is 1.
 #[test]
 fn a_comparison_that_cannot_check_for_a_regression_is_a_usage_error() {
-    let dkv = DKV;
+    let dkv = dkv_path();
     for (baseline, load, reason) in [
         ("no-such-file", "put", "No such file"),
         (".", "put", "not a dkv program"),

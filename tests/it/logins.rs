@@ -8,7 +8,8 @@ use serde_json::Value;
 
 use crate::kit::programs::has;
 use crate::kit::{
-    DKV, Process, Purpose, Scratch, cluster_ports, delay, eventually, free_address, isolated, run, succeed,
+    Process, Purpose, Scratch, cluster_ports, delay, dkv_path, eventually, free_address, isolated, run,
+    succeed,
 };
 
 /// The password of all users. No output may contain it.
@@ -25,7 +26,7 @@ impl Shell {
     }
 
     fn dkv(&self, line: &str) -> Command {
-        let mut dkv = isolated(DKV, self.scratch.path());
+        let mut dkv = isolated(dkv_path(), self.scratch.path());
         dkv.args(line.split(' ')).env("DKV_PASSWORD", PASSWORD);
         dkv
     }

@@ -5,7 +5,7 @@ use std::process::Command;
 use std::{env, fs};
 
 use crate::kit::machines::Machines;
-use crate::kit::{DKV, Process, eventually, isolated, parse, run};
+use crate::kit::{Process, dkv_path, eventually, isolated, parse, run};
 
 pub(super) const NAMES: [&str; 3] = ["a", "b", "c"];
 
@@ -149,7 +149,7 @@ impl Cluster {
     }
 
     fn dkv(&self) -> Command {
-        isolated(DKV, self.directory())
+        isolated(dkv_path(), self.directory())
     }
 
     fn spawn(&self, member: usize) -> Process {

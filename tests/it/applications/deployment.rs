@@ -8,7 +8,7 @@ use yaml_rust2::{Yaml, YamlLoader};
 
 use crate::kit::documents::read;
 use crate::kit::programs::{has, installed};
-use crate::kit::{DKV, Process, Scratch, eventually, free_port, isolated, run};
+use crate::kit::{Process, Scratch, dkv_path, eventually, free_port, isolated, run};
 
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -57,7 +57,7 @@ fn systemd_accepts_the_unit() {
         // It also reports on the units of this machine.
         errors.lines().filter(|line| line.contains("dkv.service")).collect::<String>()
     };
-    let unit = read("docs/deploy/dkv.service").replace("/usr/local/bin/dkv", DKV);
+    let unit = read("docs/deploy/dkv.service").replace("/usr/local/bin/dkv", dkv_path());
     assert_eq!(complaints(&unit), "");
     // With either setting, systemd deletes at each stop what the member wrote to /tmp.
     assert!(!unit.contains("PrivateTmp=") && !unit.contains("DynamicUser="));
@@ -77,7 +77,7 @@ fn members_with_the_pods_arguments_pass_the_probes_and_export_the_alerts_metrics
         (0..3).fold(words, |words, pod| words.replace(&format!("dkv-{pod}.dkv"), &address(pod)))
     };
     let names = (0..3).map(|pod| format!("dkv-{pod}={}", address(pod)));
-    run(isolated(DKV, scratch.path()).arg("cert").args(names)).expect("dkv creates the certificates");
+    run(isolated(dkv_path(), scratch.path()).arg("cert").args(names)).expect("dkv creates the certificates");
 
     let set = documents("kubernetes.yaml").pop().expect("the StatefulSet is last");
     let container = &set["spec"]["template"]["spec"]["containers"][0];
@@ -93,7 +93,7 @@ fn members_with_the_pods_arguments_pass_the_probes_and_export_the_alerts_metrics
                 None => argument,
             }
         });
-        Process::start(&format!("dkv-{pod}"), isolated(DKV, scratch.path()).args(arguments))
+        Process::start(&format!("dkv-{pod}"), isolated(dkv_path(), scratch.path()).args(arguments))
     });
     let get = |pod, path: &str| {
         let url = format!("http://{}:{}{path}", address(pod), ports[2]);
@@ -149,11 +149,12 @@ fn bash_completes_commands_and_flags() {
     for (typed, expected) in
         [("snap", "snapshot"), ("member pro", "promote"), ("serve --data-d", "--data-dir")]
     {
-        let completed = run(isolated("bash", root()).args(["-c", script, DKV]).args(typed.split(' ')));
+        let completed = run(isolated("bash", root()).args(["-c", script, dkv_path()]).args(typed.split(' ')));
         assert_eq!(completed.as_deref(), Ok(expected));
     }
     for shell in ["zsh", "fish", "elvish", "powershell"] {
-        let script = run(isolated(DKV, root()).args(["completions", shell])).expect("the shell is known");
+        let script =
+            run(isolated(dkv_path(), root()).args(["completions", shell])).expect("the shell is known");
         assert!(script.contains("listen-client-urls"), "{shell}");
     }
 }

@@ -7,7 +7,7 @@ use std::process::Command;
 use crate::kit::documents::read;
 use crate::kit::programs::has_all;
 use crate::kit::{
-    DKV, Process, Scratch, eventually, free_address, isolated, output, parse, printed, succeed,
+    Process, Scratch, dkv_path, eventually, free_address, isolated, output, parse, printed, succeed,
 };
 
 /// The arguments of each such instruction in a target of the Dockerfile.
@@ -26,7 +26,7 @@ impl Image {
     fn lay_out() -> Image {
         let root = Scratch::new("image");
         fs::create_dir_all(root.join("usr/local/bin")).expect("there is space");
-        let shell = |script: &str| succeed(isolated("sh", root.path()).args(["-c", script, DKV]));
+        let shell = |script: &str| succeed(isolated("sh", root.path()).args(["-c", script, dkv_path()]));
         for copy in instructions("etcd", "COPY") {
             let Some((source, target)) = copy.split_once(" /usr/local/bin/") else { continue };
             let (_, name) = source.rsplit_once('/').expect("the source is in a folder");
@@ -74,7 +74,8 @@ fn a_release_is_built_with_the_rust_version_of_the_crate() {
 #[test]
 fn a_release_gets_manual_pages_for_nested_commands_too() {
     let scratch = Scratch::new("manual-pages");
-    let write = |to: &str| output(isolated(DKV, scratch.path()).args(["completions", "--man-pages", to]));
+    let write =
+        |to: &str| output(isolated(dkv_path(), scratch.path()).args(["completions", "--man-pages", to]));
     assert!(write("man/man1").status.success());
     let page = fs::read_to_string(scratch.join("man/man1/dkv-snapshot-restore.1")).expect("the page exists");
     assert!(page.contains(r"\-\-data\-dir"), "{page}");

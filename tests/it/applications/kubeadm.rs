@@ -11,7 +11,7 @@ use std::process::Command;
 use crate::kit::documents::recipe;
 use crate::kit::machines::Machines;
 use crate::kit::programs::{has, has_all, installed, skip};
-use crate::kit::{DKV, Process, Scratch, eventually, isolated, run, succeed};
+use crate::kit::{Process, Scratch, dkv_path, eventually, isolated, run, succeed};
 
 /// An address that is reserved for documentation.
 const ADDRESS: &str = "192.0.2.1";
@@ -78,7 +78,7 @@ fn the_preflight_accepts_dkv_as_an_external_etcd() {
     let Some(node) = Node::start("kubeadm-external") else { return };
     let machines = Machines::configure_with_ports("kubeadm-members", "memory", 2379, 2380);
     let mut members = [0, 1, 2].map(|machine| {
-        let mut dkv = node.command(DKV);
+        let mut dkv = node.command(dkv_path());
         dkv.args(machines.arguments("start", machine)).current_dir(machines.scratch.path());
         Process::start(&format!("member {machine}"), &mut dkv)
     });
@@ -126,7 +126,7 @@ fn dkv_starts_with_the_command_line_of_kubeadm() {
     let mut line = line.iter().map(|word| word.as_str().expect("the value is a string"));
 
     let program = root.join(line.next().expect("the command is not empty"));
-    symlink(DKV, &program).expect("the directory is writable");
+    symlink(dkv_path(), &program).expect("the directory is writable");
     let mut member = Process::start("dkv", node.command(&program).args(line));
     eventually("the ready line", || {
         member.assert_running();

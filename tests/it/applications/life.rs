@@ -9,7 +9,7 @@ use super::cluster::{Cluster, NAMES};
 use super::control_plane::{Api, ControlPlane, revision};
 use super::objects::CONFIG_MAPS;
 use crate::kit::programs::{has_all, installed};
-use crate::kit::{DKV, Fault, Process, despite, eventually, isolated, parse, run, succeed};
+use crate::kit::{Fault, Process, despite, dkv_path, eventually, isolated, parse, run, succeed};
 
 /// The API server reads ConfigMaps from the store, and Secrets from its watch cache.
 const COLLECTIONS: [&str; 2] = [CONFIG_MAPS, "/api/v1/namespaces/default/secrets"];
@@ -141,7 +141,7 @@ fn an_api_server_keeps_its_objects_through_growth_restarts_and_a_restore() {
         return;
     };
     let mut machines = Distribution { members: Default::default(), cluster: Cluster::configure("life") };
-    symlink(DKV, machines.cluster.directory().join("etcd")).expect("the directory is writable");
+    symlink(dkv_path(), machines.cluster.directory().join("etcd")).expect("the directory is writable");
     machines.start(0, &machines.initial_flags(0));
     let (api, mut server) = ControlPlane::start_api_server(&tools.join("bin"), &machines.cluster, &[]);
     let mut created = Default::default();

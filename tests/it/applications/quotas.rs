@@ -6,7 +6,7 @@ use super::cluster::Cluster;
 use super::control_plane::ControlPlane;
 use super::objects::{CONFIG_MAPS, a_deployment_gets_its_pods, create};
 use crate::kit::programs::{has, installed};
-use crate::kit::{DKV, eventually, isolated, parse, succeed};
+use crate::kit::{dkv_path, eventually, isolated, parse, succeed};
 
 const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/default/leases";
 
@@ -20,7 +20,7 @@ fn a_flood_of_one_resource_stops_at_its_quota() {
     let cluster = Cluster::start("kubernetes-quota");
     let ControlPlane { api, mut processes } = ControlPlane::start(&tools.join("bin"), &cluster);
     let dkv = |line: &str| {
-        let mut dkv = isolated(DKV, cluster.directory());
+        let mut dkv = isolated(dkv_path(), cluster.directory());
         dkv.args(["--cacert=certs/ca.crt", "--cert=certs/client.crt", "--key=certs/client.key"]);
         succeed(dkv.args(["--endpoints", &cluster.endpoint(0)]).args(line.split(' ')))
     };

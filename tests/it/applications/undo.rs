@@ -3,7 +3,7 @@
 use super::cluster::Cluster;
 use super::control_plane::ControlPlane;
 use crate::kit::programs::{has, installed};
-use crate::kit::{DKV, eventually, isolated, parse, run, succeed};
+use crate::kit::{dkv_path, eventually, isolated, parse, run, succeed};
 
 #[test]
 #[ignore = "gate"]
@@ -20,7 +20,7 @@ fn the_objects_of_a_namespace_come_back_without_a_restart() {
     };
     let create = |line: &str| kubectl(&format!("create {line}")).expect("the object is created");
     let dkv = |line: &str| {
-        let mut dkv = isolated(DKV, cluster.directory());
+        let mut dkv = isolated(dkv_path(), cluster.directory());
         dkv.args(["--cacert=certs/ca.crt", "--cert=certs/client.crt", "--key=certs/client.key"]);
         succeed(dkv.args(["--endpoints", &cluster.endpoint(0)]).args(line.split(' ')))
     };

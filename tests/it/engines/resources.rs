@@ -8,12 +8,12 @@ use crate::kit::engines::{DISK_WORKS, scratch};
 use crate::kit::etcd::defragment;
 use crate::kit::http2::connect_http2;
 use crate::kit::programs::{has, program};
-use crate::kit::{Cluster, DKV, Member, OFTEN, SmallDisk, dkv, free_address, free_port, poll};
+use crate::kit::{Cluster, Member, OFTEN, SmallDisk, dkv, dkv_path, free_address, free_port, poll};
 
 /// The command `dkv` under an open-file limit.
 fn limited(open_files: u32) -> Command {
     let mut dkv = program("sh");
-    dkv.args(["-c", &format!("ulimit -n {open_files} && exec \"$@\""), "sh", DKV]);
+    dkv.args(["-c", &format!("ulimit -n {open_files} && exec \"$@\""), "sh", dkv_path()]);
     dkv
 }
 

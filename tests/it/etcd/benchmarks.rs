@@ -7,12 +7,12 @@ use serde_json::Value;
 use crate::kit::etcd::etcd_version;
 use crate::kit::programs::program;
 use crate::kit::releases::assert_keys_remain;
-use crate::kit::{DKV, Scratch, succeed};
+use crate::kit::{Scratch, dkv_path, succeed};
 
 /// Runs a benchmark, checks that it leaves no data, and returns its output.
 fn bench(arguments: &str) -> String {
     let data = Scratch::in_memory("bench");
-    let mut dkv = program(DKV);
+    let mut dkv = program(dkv_path());
     let output = succeed(dkv.arg("bench").args(arguments.split(' ')).arg("--data").arg(data.path()));
     fs::remove_dir(data.path()).unwrap_or_else(|error| panic!("{}: {error}", data.path().display()));
     output

@@ -6,7 +6,7 @@ use std::process::Stdio;
 use serde_json::Value;
 
 use crate::kit::programs::{has, program};
-use crate::kit::{DKV, Dkv, eventually, free_address, succeed};
+use crate::kit::{Dkv, dkv_path, eventually, free_address, succeed};
 
 const TEXT: &str = "é\nforged\u{1b}[2J\u{9b}\u{202e}\u{2028}";
 const ESCAPED: &str = r"é\nforged\u001b[2J\u009b\u202e\u2028";
@@ -51,7 +51,7 @@ fn keys_and_values_are_exact_in_a_pipe_and_escaped_on_a_terminal() {
     if !has("script") {
         return;
     }
-    let get = format!("'{}' get é --prefix --endpoints {}", DKV, member.address);
+    let get = format!("'{}' get é --prefix --endpoints {}", dkv_path(), member.address);
     let shown = succeed(program("script").args(["-qec", &get, "/dev/null"]).stdin(Stdio::null()));
     assert_eq!(Vec::from_iter(shown.lines()), [ESCAPED, "one", r"two\u0007"]);
 }

@@ -10,8 +10,8 @@ use std::thread;
 use crate::kit::etcd::etcd_version;
 use crate::kit::programs::{has, program};
 use crate::kit::{
-    DKV, Dkv, Guard, Member, Up, await_cluster, dkv, eventually, free_address, get, parse, port_of, printed,
-    run,
+    Dkv, Guard, Member, Up, await_cluster, dkv, dkv_path, eventually, free_address, get, parse, port_of,
+    printed, run,
 };
 
 fn peer_tls(directory: &str, name: &str, trusted: &str) -> String {
@@ -194,7 +194,7 @@ fn a_directory_that_the_member_may_not_write_gets_a_remedy() {
     let serve = |flags: &str| {
         let mut command = program("setpriv");
         command.args(is_root.then_some("--bounding-set=-dac_override")).current_dir(dkv.path("."));
-        command.args([DKV, "serve", "--listen-client-urls", &clients]).args(flags.split(' '));
+        command.args([dkv_path(), "serve", "--listen-client-urls", &clients]).args(flags.split(' '));
         command
     };
     let error = run(&mut serve("--data-dir closed/data")).expect_err("it cannot create the directory");

@@ -17,7 +17,7 @@ use crate::kit::grpc::{ask, assert_refused, begin, drain, http_request};
 use crate::kit::http2::{await_frame, connect_http2, frame};
 use crate::kit::programs::program;
 use crate::kit::requests::{fill, prefix, put, txn};
-use crate::kit::{DKV, Member, Scratch, connect, eventually, free_address, free_port, port_of};
+use crate::kit::{Member, Scratch, connect, dkv_path, eventually, free_address, free_port, port_of};
 
 fn count(name: &str) -> Request {
     Request::Range(RangeRequest { count_only: true, ..prefix(name) })
@@ -158,7 +158,7 @@ fn metrics_ports_have_their_own_connection_limit_and_refusals_are_logged() {
     let logs = Scratch::in_memory("limits");
     let metrics = free_address();
     let mut dkv = program("sh");
-    dkv.args(["-c", "ulimit -n 400 && exec \"$@\"", "sh", DKV, "serve"]);
+    dkv.args(["-c", "ulimit -n 400 && exec \"$@\"", "sh", dkv_path(), "serve"]);
     dkv.arg(format!("--listen-metrics-urls=http://{metrics}"));
     dkv.stderr(File::create(logs.join("stderr")).expect("the file is created"));
     let member = Member::launch_in_memory(&mut dkv, "");

@@ -5,6 +5,7 @@ use std::fs::{self, File};
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
+use std::sync::LazyLock;
 use std::time::Duration;
 use std::{env, thread};
 
@@ -14,13 +15,15 @@ use super::member::SERVING;
 use super::programs::{hide_contexts, program, program_that_ends_with_the_test, search_path};
 use super::{Guard, Member, Scratch, eventually, free_address};
 
-/// The path of the binary under test.
-pub(crate) const DKV: &str = env!("CARGO_BIN_EXE_dkv");
+/// The path of the binary under test. `TEST_SERVER` names another build of it, whose file must be called `dkv`.
+pub(crate) fn dkv_path() -> &'static str {
+    static OTHER: LazyLock<Option<String>> = LazyLock::new(|| env::var("TEST_SERVER").ok());
+    OTHER.as_deref().unwrap_or(env!("CARGO_BIN_EXE_dkv"))
+}
 
 /// The command `dkv` with these arguments. It inherits the test's directory and environment, but no context.
 pub(crate) fn dkv(arguments: &[&str]) -> Command {
-    // The `tidy` test recognizes the binary by this variable.
-    let mut command = Command::new(env!("CARGO_BIN_EXE_dkv"));
+    let mut command = Command::new(dkv_path());
     hide_contexts(command.args(arguments));
     command
 }
@@ -43,7 +46,7 @@ pub(crate) fn isolated(program: impl AsRef<OsStr>, directory: &Path) -> Command 
 
 /// A value of `PATH` in which `dkv` is the binary under test.
 pub(crate) fn path_with_dkv() -> String {
-    let programs = Path::new(DKV).parent().expect("the binary is in a directory");
+    let programs = Path::new(dkv_path()).parent().expect("the binary is in a directory");
     format!("{}:{}", programs.display(), env::var("PATH").unwrap_or_default())
 }
 
@@ -150,7 +153,7 @@ impl Dkv {
 
     /// A command line, split as by a shell that knows only spaces and single quotes.
     pub(crate) fn command(&self, line: &str) -> Command {
-        self.command_of(DKV, line)
+        self.command_of(dkv_path(), line)
     }
 
     fn command_of(&self, binary: &str, line: &str) -> Command {
@@ -197,7 +200,7 @@ impl Dkv {
     /// Starts the member `name` on the directory of that name, and waits until it serves clients.
     pub(crate) fn serve(&self, name: &str, flags: &str, environment: &[(&str, &str)]) -> Member {
         let address = free_address();
-        let mut command = self.serve_command(DKV, name, &address, &format!("--name {name} {flags}"));
+        let mut command = self.serve_command(dkv_path(), name, &address, &format!("--name {name} {flags}"));
         match Guard::spawn_until(command.envs(environment.iter().copied()), SERVING) {
             Some((process, _)) => Member::new(process, address),
             None => panic!("{name} did not start: {}", self.log(name)),

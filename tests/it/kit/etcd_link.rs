@@ -9,7 +9,7 @@ use super::programs::program;
 pub(crate) fn dkv_as_etcd(directory: &Path) -> Command {
     let link = directory.join("etcd");
     if !link.exists() {
-        std::os::unix::fs::symlink(super::DKV, &link).expect("the directory is writable");
+        std::os::unix::fs::symlink(super::dkv_path(), &link).expect("the directory is writable");
     }
     let mut command = program(link);
     // Cargo passes a `DKV_*` variable of the build script to tests, and a member logs unknown ones.

@@ -64,8 +64,8 @@ pub(crate) use self::cluster::{
     Cluster, LONG_ELECTION, Running, initial_cluster, move_leader, single_member, start_steady,
 };
 pub(crate) use self::command::{
-    DKV, Dkv, dkv, dkv_line, isolated, make_certificates, output, output_with_input, parse, path_with_dkv,
-    peak_bytes, printed, run, run_in, succeed, succeed_in,
+    Dkv, dkv, dkv_line, dkv_path, isolated, make_certificates, output, output_with_input, parse,
+    path_with_dkv, peak_bytes, printed, run, run_in, succeed, succeed_in,
 };
 pub(crate) use self::delay::{Purpose, delay, delay_async};
 pub(crate) use self::faults::{Fault, despite, despite_async};

@@ -6,7 +6,7 @@ use std::process::Stdio;
 
 use serde_json::Value;
 
-use super::{DKV, Dkv, Guard, Member, eventually, free_address, free_port, initial_cluster, parse};
+use super::{Dkv, Guard, Member, dkv_path, eventually, free_address, free_port, initial_cluster, parse};
 
 /// Flags that make elections quick.
 pub(crate) const SHORT_TIMEOUTS: &str = "--heartbeat-interval 50 --election-timeout 500";
@@ -33,12 +33,12 @@ impl Deref for Peer {
 
 /// Starts a member with short timeouts, and does not wait for it.
 pub(crate) fn spawn(dkv: &Dkv, name: &'static str, peer_port: u16, flags: &str) -> Peer {
-    spawn_program(DKV, dkv, name, peer_port, flags)
+    spawn_program(dkv_path(), dkv, name, peer_port, flags)
 }
 
 /// Like [`spawn`], with the release that `DKV_OLD_RELEASE` names. Without that variable, it runs this build.
 pub(crate) fn spawn_old(dkv: &Dkv, name: &'static str, peer_port: u16, flags: &str) -> Peer {
-    spawn_program(&env::var("DKV_OLD_RELEASE").unwrap_or(DKV.to_owned()), dkv, name, peer_port, flags)
+    spawn_program(&env::var("DKV_OLD_RELEASE").unwrap_or(dkv_path().to_owned()), dkv, name, peer_port, flags)
 }
 
 fn spawn_program(binary: &str, dkv: &Dkv, name: &'static str, peer_port: u16, flags: &str) -> Peer {

@@ -23,11 +23,12 @@ use std::process::{Command, Stdio};
 use serde_json::Value;
 
 use crate::kit::{
-    DKV, Process, eventually, free_port, get, initial_cluster, isolated, parse, run, start_steady, try_http,
+    Process, dkv_path, eventually, free_port, get, initial_cluster, isolated, parse, run, start_steady,
+    try_http,
 };
 
 fn dkv(directory: &Path) -> Command {
-    isolated(DKV, directory)
+    isolated(dkv_path(), directory)
 }
 
 fn words(line: &str) -> impl Iterator<Item = &str> {

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::{Node, await_backup};
 use crate::kit::programs::{has, program};
 use crate::kit::{
-    DKV, JSON, Scratch, eventually, http, output_with_input, parse, peak_bytes, printed, succeed,
+    JSON, Scratch, dkv_path, eventually, http, output_with_input, parse, peak_bytes, printed, succeed,
 };
 
 const EARLY: &str = "dkv_history_early_compactions_total";
@@ -331,7 +331,7 @@ fn ls_shows_folders_and_names_objects() {
     assert_has(&node.dkv("ls /pods/ --long"), &["  Pod shop/web (", "  1 key\n"]);
     assert_eq!(node.dkv("get /pods/web"), format!("/pods/web\n{pod}\n"));
     if has("script") {
-        let get = format!("'{DKV}' get /pods/web --endpoints 127.0.0.1:{}", node.port);
+        let get = format!("'{}' get /pods/web --endpoints 127.0.0.1:{}", dkv_path(), node.port);
         let shown = succeed(program("script").args(["-qec", &get, "/dev/null"]).stdin(Stdio::null()));
         assert_has(&shown, &["Pod shop/web ("]);
     }

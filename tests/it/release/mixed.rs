@@ -15,7 +15,7 @@ use super::fixtures::RELEASES;
 use super::gateway::{call_despite, call_once, log_in};
 use super::program::{Member, Program, eventually, http, initial_cluster};
 use super::{get_json, items, json};
-use crate::kit::{Fault, await_ready};
+use crate::kit::{Fault, await_ready, dkv_path};
 use crate::server::free_port;
 
 /// A data group has three replicas, so one of four members reaches it only through the others.
@@ -57,7 +57,7 @@ fn level_of(program: &Program) -> u8 {
 impl Mixed {
     /// Starts a cluster in which the user `app` may use the prefix `app/`.
     fn start(name: &str, flags: &str) -> Mixed {
-        let old = env::var("DKV_OLD_RELEASE").unwrap_or(env!("CARGO_BIN_EXE_dkv").to_owned());
+        let old = env::var("DKV_OLD_RELEASE").unwrap_or(dkv_path().to_owned());
         let programs = [Program::at(Path::new(&old), &format!("{name}-old")), Program::current(name)];
         let flags = format!("{} {flags}", initial_cluster(&NAMES.map(|name| (name, free_port()))));
         let members: [Member; 4] = std::array::from_fn(|at| programs[at % 2].serve(NAMES[at], &flags, &[]));

@@ -8,7 +8,7 @@ use std::process::{Command, Output, Stdio};
 
 use crate::browser::{Guest, PATIENCE};
 use crate::directory::Scratch;
-use crate::kit::{Fault, await_latest_level, await_ready, despite, run};
+use crate::kit::{Fault, await_latest_level, await_ready, despite, dkv_path, run};
 pub(crate) use crate::kit::{eventually, wait_while};
 use crate::programs::program;
 use crate::server::free_port;
@@ -29,7 +29,7 @@ pub(crate) struct Member {
 impl Program {
     /// The binary under test. `name` must be unique among the tests.
     pub(crate) fn current(name: &str) -> Program {
-        Program::at(Path::new(env!("CARGO_BIN_EXE_dkv")), name)
+        Program::at(Path::new(dkv_path()), name)
     }
 
     pub(crate) fn at(binary: &Path, name: &str) -> Program {

@@ -25,7 +25,9 @@ fn unchecked_programs(text: &str) -> Vec<&str> {
     let is_unchecked = |line: &&str| {
         let Some((before, argument)) = line.split_once("Command::new(") else { return false };
         let is_process = before.ends_with("process::") || (imports_command && !before.ends_with("::"));
-        is_process && !argument.starts_with("env!(\"CARGO") && !argument.starts_with("env::current_exe()")
+        let is_built =
+            ["env!(\"CARGO", "dkv_path()", "env::current_exe()"].iter().any(|it| argument.starts_with(it));
+        is_process && !is_built
     };
     text.lines().filter(is_unchecked).map(str::trim).collect()
 }

@@ -19,7 +19,7 @@ use self::mistaken::{program_with, script};
 use crate::kit::porcupine::porcupine_refuses;
 use crate::kit::programs::skip;
 use crate::kit::releases::assert_keys_remain;
-use crate::kit::{DKV, Scratch, dkv};
+use crate::kit::{Scratch, dkv, dkv_path};
 
 /// Runs `dkv torture`, and returns its exit status and JSON summary.
 fn torture(out: &Path, arguments: &[&str]) -> (Option<i32>, Value) {
@@ -89,7 +89,7 @@ fn a_sharded_run_checks_transactions_while_slots_move() {
 fn a_sharded_run_fails_if_too_little_was_done() {
     let scratch = Scratch::new("torture-too-little");
     // This server refuses every transaction across groups, however fast the machine is.
-    let server = script(&scratch.join("server"), &format!("exec '{}' \"$@\" --max-txn-ops 1", DKV));
+    let server = script(&scratch.join("server"), &format!("exec '{}' \"$@\" --max-txn-ops 1", dkv_path()));
     let flags = "--seed 1 --minutes 0.01 --clients 1 --nodes 1 --shards 2 --faults slow --server";
     let mut arguments = Vec::from_iter(flags.split(' '));
     arguments.push(server.to_str().expect("the path is UTF-8"));
@@ -193,7 +193,7 @@ fn a_spare_may_take_longer_than_dead_after_to_start() {
 fn an_upgrade_ends_with_watches_and_leases() {
     let scratch = Scratch::new("upgrade");
     let version = "[ \"$1\" = --version ] && exec echo dkv 0.1.0";
-    let old = script(&scratch.join("old"), &format!("{version}\nexec '{}' \"$@\" --max-level 1", DKV));
+    let old = script(&scratch.join("old"), &format!("{version}\nexec '{}' \"$@\" --max-level 1", dkv_path()));
     let old = old.to_str().expect("the path is UTF-8");
     // With this seed the first fault switches a release, so even a slow machine gets to one.
     let arguments = ["--upgrade-from", old, "--seed", "5", "--minutes", "0.15", "--faults", "kill"];

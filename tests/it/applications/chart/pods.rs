@@ -19,7 +19,7 @@ use crate::kit::cases::root;
 use crate::kit::documents::recipe;
 use crate::kit::programs::{has_all, installed};
 use crate::kit::{
-    DKV, Process, Purpose, delay, eventually, free_port, isolated, parse, path_with_dkv, run, take_turn,
+    Process, Purpose, delay, dkv_path, eventually, free_port, isolated, parse, path_with_dkv, run, take_turn,
 };
 
 const NAMESPACE: &str = "/api/v1/namespaces/default";
@@ -195,7 +195,7 @@ impl Pods {
             |word: &str| replacements.iter().fold(word.to_owned(), |word, (from, to)| word.replace(from, to));
 
         let old = env::var("DKV_OLD_RELEASE").ok().filter(|_| container["image"] == OLD_IMAGE);
-        let mut command = isolated(old.as_deref().unwrap_or(DKV), &self.home());
+        let mut command = isolated(old.as_deref().unwrap_or(dkv_path()), &self.home());
         command.args(arguments.map(localize));
         for variable in items(&container["env"]).iter().filter(|variable| variable["value"].is_string()) {
             command.env(text(&variable["name"]), localize(text(&variable["value"])));

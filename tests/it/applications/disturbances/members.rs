@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::kit::{DKV, Process, Scratch, eventually, free_port, isolated, run, succeed};
+use crate::kit::{Process, Scratch, dkv_path, eventually, free_port, isolated, run, succeed};
 
 /// The seconds after which an unused token expires.
 pub(super) const TOKEN_TTL: u32 = 8;
@@ -73,7 +73,7 @@ impl Members {
     fn spawn(&self, member: usize) -> Process {
         let (program, own) = match self.system {
             System::Etcd => ("etcd", "--bcrypt-cost=4"),
-            System::Dkv => (DKV, "serve"),
+            System::Dkv => (dkv_path(), "serve"),
         };
         let peers =
             self.ports.iter().enumerate().map(|(member, ports)| format!("m{member}={}", url(ports[1])));

@@ -6,13 +6,13 @@ use std::path::Path;
 use std::process::Command;
 
 use super::{Server, dkv, fails, program, scratch, succeeds};
-use crate::kit::{DKV, free_port, parse};
+use crate::kit::{dkv_path, free_port, parse};
 
 /// Runs dkv through a link of this name.
 fn link(name: &str, directory: &Path, line: &str) -> Command {
     let path = directory.join(name);
     if !path.exists() {
-        symlink(DKV, &path).expect("the directory is writable");
+        symlink(dkv_path(), &path).expect("the directory is writable");
     }
     program(&path.to_string_lossy(), directory, line)
 }

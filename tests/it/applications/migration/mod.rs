@@ -18,7 +18,7 @@ use std::process::Command;
 use serde_json::Value;
 
 use crate::kit::programs::has_all;
-use crate::kit::{DKV, Process, Scratch, eventually, free_port, isolated, parse, run};
+use crate::kit::{Process, Scratch, dkv_path, eventually, free_port, isolated, parse, run};
 
 /// A working directory, unless etcd is missing.
 fn scratch(name: &str) -> Option<Scratch> {
@@ -32,7 +32,7 @@ fn program(name: &str, directory: &Path, line: &str) -> Command {
 }
 
 fn dkv(directory: &Path, line: &str) -> Command {
-    program(DKV, directory, line)
+    program(dkv_path(), directory, line)
 }
 
 #[track_caller]
