@@ -212,7 +212,8 @@ async fn a_stopped_member_leaves_no_port_thread_or_file() {
     let Ok(addresses) = env::var(ADDRESSES) else {
         let mut test = std::process::Command::new(env::current_exe().expect("the test has a path"));
         test.env(ADDRESSES, [free_address(), free_address()].join(","));
-        succeed(test.args(["--nocapture", "a_stopped_member_leaves_no_port_thread_or_file"]));
+        let output = succeed(test.args(["--nocapture", "a_stopped_member_leaves_no_port_thread_or_file"]));
+        assert!(output.contains(" 1 passed;"), "{output}");
         return;
     };
     let held = || {

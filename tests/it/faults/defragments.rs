@@ -31,7 +31,7 @@ async fn defragments_under_writes(engine: &str) {
             writers.spawn(async move {
                 for _ in 0..4 {
                     // A member whose disk lags may refuse a put.
-                    drop(Fault::StalledDisk.tolerate(put(&channel, key).await));
+                    drop(Fault::Defragment.tolerate(put(&channel, key).await));
                 }
             });
         }

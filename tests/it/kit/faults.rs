@@ -48,6 +48,8 @@ pub(crate) enum Fault {
     MembershipChange,
     /// A disk hangs or is slow.
     StalledDisk,
+    /// The store is being defragmented.
+    Defragment,
     /// A disk is full, or was full a moment ago.
     FullDisk,
     /// Other clients exhaust the member's limits.
@@ -61,6 +63,7 @@ impl Fault {
             Fault::Restart => &[NO_LEADER, TIMED_OUT, BEHIND, DISCONNECTED],
             Fault::Pause | Fault::Partition | Fault::MembershipChange => &[NO_LEADER, TIMED_OUT, BEHIND],
             Fault::StalledDisk => &[NO_LEADER, TIMED_OUT, OVERLOADED],
+            Fault::Defragment => &[TIMED_OUT, OVERLOADED],
             Fault::FullDisk => &[NO_LEADER, TIMED_OUT, NO_SPACE],
             Fault::Flood => &[TIMED_OUT, OVERLOADED, DISCONNECTED],
         }
@@ -103,7 +106,11 @@ impl RequestError for Failure {
         let message = match self {
             Failure::Refused(Refusal::Busy) => "too many requests",
             Failure::Refused(Refusal::NoRoom) => "database space exceeded",
-            Failure::Refused(_) | Failure::Lost => "leader changed",
+            Failure::Refused(
+                Refusal::NotLeader { .. } | Refusal::TermChanged { .. } | Refusal::Transferring,
+            )
+            | Failure::Lost => "leader changed",
+            Failure::Refused(_) => "the request is refused",
             Failure::Unknown => "request timed out",
         };
         format!("{message}: {self:?}")

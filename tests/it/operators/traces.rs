@@ -82,7 +82,7 @@ fn spans_have_the_names_and_the_resource_of_etcds() {
         server.args(words(&line)).env("OTEL_RESOURCE_ATTRIBUTES", "zone=a,service.name=other");
         let _process = Process::start("server", &mut server);
         eventually("a leader", || try_http(port, "POST /v3/kv/range", "", KEY).is_some_and(|it| it.status == 200));
-assert_eq!(http(port, "POST /v3/kv/put", "", KEY).status, 200);
+        assert_eq!(http(port, "POST /v3/kv/put", "", KEY).status, 200);
         read(port, &context(9, false));
         read(port, &(context(1, true) + "Grpc-Metadata-Tracestate: vendor=1\r\n"));
         http(port, "POST /v3/kv/put", &context(2, true), KEY).text();

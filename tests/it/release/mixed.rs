@@ -139,7 +139,12 @@ fn a_cluster_with_users_has_one_hash_whichever_release_leads() {
             let status = succeed(call_once, leader, root, "maintenance/status", &json!({}));
             let id = &status["header"]["member_id"];
             for member in &cluster.members {
-                call_once(member, root, "maintenance/transfer-leadership", &json!({"targetID": id}));
+                // Only the leader accepts the call.
+                let answer =
+                    call_once(member, root, "maintenance/transfer-leadership", &json!({"targetID": id}));
+                if let Some(error) = answer["message"].as_str() {
+                    drop(Fault::Transfer.tolerate(Err::<(), _>(error.to_owned())));
+                }
             }
             (status["leader"] == *id).then_some(())
         });

@@ -10,7 +10,7 @@ use super::fixtures::V0_1_2;
 use super::program::{eventually, http, initial_cluster, wait_while};
 use super::survey::assert_covers;
 use super::{get_json, items, json, metric};
-use crate::kit::await_ready;
+use crate::kit::{Fault, await_ready, run};
 use crate::server::{free_port, succeed};
 
 #[test]
@@ -60,7 +60,9 @@ fn the_reports_of_load_and_space_keep_their_output() {
         let mut count = 0;
         let alarms = eventually("the alarm NOSPACE", || {
             count += 1;
-            dkv.run(&format!("put large/{count} {value} --endpoints {}", member.endpoint()));
+            let mut put =
+                dkv.command(&format!("put large/{count} {value} --endpoints {}", member.endpoint()));
+            drop(Fault::FullDisk.tolerate(run(&mut put)));
             Some(json(&dkv.request(&member, "alarm list --json")))
                 .filter(|list| list["alarms"][0].is_object())
         });
