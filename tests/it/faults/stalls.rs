@@ -186,9 +186,13 @@ async fn a_leader_with_a_stalled_thread_resigns_and_fails_its_probes_until_it_re
         let [stalled, other, _] = &cluster().await;
         stalled.switch.set(Some(Fault::Hang(files)));
         let message = format!("the {thread} thread has made no progress");
+        // The probe names only the latest stall. If all files hang, another thread may stall after the log's.
+        let in_probe = if files.is_empty() { "thread has made no progress" } else { &message };
         eventually_async(&message, async || {
             drop(StalledDisk.tolerate(other.put().await));
-            stalled.get("/livez").await.contains(&message)
+            let is_logged = stalled.log.lock().expect("the lock is not poisoned").contains(&message);
+            let probe = stalled.get("/livez").await;
+            if is_logged && probe.contains(in_probe) { Ok(()) } else { Err(probe) }
         })
         .await;
         eventually_async("a new leader", async || !stalled.leads()).await;
@@ -196,7 +200,6 @@ async fn a_leader_with_a_stalled_thread_resigns_and_fails_its_probes_until_it_re
         for probe in ["/livez", "/readyz", "/health"] {
             assert!(stalled.get(probe).await.starts_with("HTTP/1.0 503"), "{probe}");
         }
-        assert!(stalled.log.lock().expect("the lock is not poisoned").contains(&message));
         stalled.switch.set(None);
         eventually_async("recovery", async || stalled.get("/livez").await.ends_with("ok\n")).await;
         despite_async(StalledDisk, async || stalled.put().await).await;
