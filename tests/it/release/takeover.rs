@@ -14,6 +14,7 @@ use super::stored::restore;
 use super::survey::assert_covers;
 use super::{assert_includes, get_json, items, json, text};
 use crate::kit::etcd::comparable_etcd;
+use crate::kit::run;
 use crate::server::free_port;
 
 const STATUS: &str = "takeover status --quick --json";
@@ -117,6 +118,11 @@ fn assert_goes_on(phase: &str) {
             fixture.await_frozen_status(first);
         }
 
+        if phase == "copying" {
+            // A small quota has stopped the copy. It binds until the log has the quota of this start.
+            let check = format!("takeover check --from {} --endpoints {}", etcd.endpoint(), first.endpoint());
+            eventually("the larger quota", || run(&mut dkv.command(&check)));
+        }
         dkv.ask(first, &format!("takeover start --from {}", etcd.endpoint()));
         eventually("an etcd without a fence", || (!is_fenced()).then_some(()));
         for member in &members {
