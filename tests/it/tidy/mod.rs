@@ -1,6 +1,7 @@
 //! Checks the repository's structure: module dependencies, file lengths, statements, names and links in documents.
 //! The last tests check that these checks can fail.
 
+mod ci;
 mod imports;
 mod kit;
 mod processes;
@@ -104,10 +105,7 @@ const LONG_FILES: &[(&str, usize)] = &[];
 
 /// Names that say nothing about what they hold, and leftovers.
 const BANNED_NAMES: &[&str] = &["util", "utils", "helper", "helpers", "manager", "misc", "common", "core"];
-const BANNED_TEXT: &[&str] = &["TODO", "FIXME", "XXX", "HACK", "#[ignore", "should_panic"];
-
-/// The attributes that take a test out of the quick tier. No test may be ignored for another reason.
-const TIERS: [&str; 2] = ["#[ignore = \"gate\"]", "#[ignore = \"nightly\"]"];
+const BANNED_TEXT: &[&str] = &["TODO", "FIXME", "XXX", "HACK", "should_panic"];
 
 fn root() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR"))
@@ -300,7 +298,6 @@ fn names_say_what_they_hold() {
         if name == "tests/it/tidy/mod.rs" {
             continue;
         }
-        let text = text.replace(TIERS[0], "").replace(TIERS[1], "");
         for word in BANNED_TEXT {
             assert!(!text.contains(word), "{name} contains {word:?}");
         }
@@ -438,17 +435,6 @@ fn mutants_are_of_what_exists() {
     assert!(read("tests/mutants/Cargo.toml").contains("name = \"dkv-mutants\""));
     assert!(listed(&workspace, "members").contains(&"tests/mutants".to_string()));
     assert!(settings.contains("profile = \"mutants\"") && workspace.contains("[profile.mutants]"));
-}
-
-#[test]
-fn the_workflow_runs_every_step_of_the_nightly() {
-    let read = |name: &str| fs::read_to_string(root().join(name)).unwrap_or_else(|e| panic!("{name}: {e}"));
-    let script = read(".ci/nightly");
-    let workflow = read(".github/workflows/nightly.yml");
-    for start in ["shardable=(", "all=(\"${shardable[@]}\" "] {
-        let steps = script.lines().find_map(|line| line.strip_prefix(start)?.strip_suffix(')')).expect(start);
-        assert!(workflow.contains(&format!("step: [{}]", steps.replace(' ', ", "))), "{steps}");
-    }
 }
 
 /// A module that the list lacks could change without changing the digest of the models' reports.
