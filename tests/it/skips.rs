@@ -40,6 +40,7 @@ fn a_skipped_test_never_counts_as_passed() {
     assert_reports(&run_again("pass", &[], &[]), 0, &["... ok", " 1 passed; 0 failed; 0 ignored;"]);
     assert_reports(&run_again("skip", &[], &[]), 0, &["SKIPPED: ", "... ignored, needs a tool", IGNORED]);
     assert_reports(&run_again("skip", &[], &["--quiet"]), 0, &["SKIPPED: ", IGNORED]);
+    assert_reports(&run_again("skip", &[], &["--show-output"]), 0, &[IGNORED]);
     assert_reports(&run_again("skip and fail", &[], &[]), 101, &["... FAILED", FAILED]);
     assert_reports(&run_again("skip and fail", &[], &["--quiet"]), 101, &[FAILED]);
     assert_reports(&run_again("skip", &[("CI", "true")], &[]), 101, &["CI may skip no test", FAILED]);
