@@ -118,7 +118,8 @@ impl Ord for Key {
 #[inline]
 fn compare_padded(a: &[u8; SHORT_BYTES_MAX], b: &[u8; SHORT_BYTES_MAX]) -> Ordering {
     let words = |padded: &[u8; SHORT_BYTES_MAX]| {
-        let word = |at: usize| u64::from_be_bytes(core::array::from_fn(|i| padded[at + i]));
+        // A build that is optimised for size would not turn a loop over the bytes into one load.
+        let word = |at: usize| u64::from_be_bytes(*padded[at..].first_chunk().expect("a whole word follows"));
         // The third overlaps the second, which compares equal by then.
         (word(0), word(8), word(SHORT_BYTES_MAX - 8))
     };
