@@ -9,27 +9,7 @@ use std::path::Path;
 use std::{env, fs, io};
 
 /// What the models compile of `dkv`: the modules that need no `std`. The `tidy` test compares this with `lib.rs`.
-const PURE_MODULES: &[&str] = &[
-    "src/apply",
-    "src/auth",
-    "src/checkpoint",
-    "src/cluster",
-    "src/codec",
-    "src/geo",
-    "src/host",
-    "src/kv",
-    "src/lib.rs",
-    "src/machine",
-    "src/policy",
-    "src/raft",
-    "src/random.rs",
-    "src/recording",
-    "src/replica",
-    "src/shard",
-    "src/sim",
-    "src/state_machine",
-    "src/takeover",
-];
+const PURE_SOURCES: &[&str] = &["src/core", "src/lib.rs", "src/sim"];
 
 /// The models' binary, which adds its own files to the digest.
 const MODELS_BINARY: &[&str] = &["models/src/cli", "models/src/main.rs"];
@@ -39,7 +19,7 @@ fn main() -> io::Result<()> {
     if env::var("CARGO_PKG_NAME").is_ok_and(|name| name == "dkv-models") {
         env::set_current_dir("..")?;
         inputs.extend(["models/Cargo.toml", "models/counts.txt"].map(str::to_owned));
-        inputs.extend(PURE_MODULES.iter().copied().map(str::to_owned));
+        inputs.extend(PURE_SOURCES.iter().copied().map(str::to_owned));
         inputs.extend(entries("models/src")?);
         inputs.retain(|input| !MODELS_BINARY.contains(&input.as_str()));
     } else if env::var_os("CARGO_FEATURE_STD").is_some() {

@@ -75,72 +75,49 @@ extern crate alloc;
 
 // The layers follow from the top down. `docs/internals/architecture.md` says what each module may use.
 
-// The commands, and the tools behind them.
+// The test tools: torture, benchmarks and campaigns of simulations.
+#[cfg(feature = "std")]
+mod lab;
+
+// The `dkv` command.
 #[cfg(feature = "std")]
 #[doc(hidden)]
 pub mod cli;
-#[cfg(feature = "std")]
-mod tools;
 
-// The whole server: its start, and etcd's API with a client of it.
+// Disks, sockets, clocks and threads. No module below this one performs I/O.
 #[cfg(feature = "server")]
-#[doc(hidden)]
-pub mod api;
-#[cfg(feature = "server")]
-mod client;
-#[cfg(feature = "server")]
-pub mod embed;
-#[cfg(feature = "server")]
-mod proto;
+mod server;
 
-// A durable member: disks, sockets, clocks and threads. No module below this layer performs I/O.
-#[cfg(feature = "server")]
-#[doc(hidden)]
-pub mod handoff;
-#[cfg(feature = "server")]
-pub mod node;
-#[cfg(feature = "server")]
-mod threads;
-#[cfg(feature = "server")]
-pub mod tls;
-
-// Deterministic clusters, which test the layers below.
-pub mod cluster;
-#[doc(hidden)]
-pub mod recording;
+// The deterministic simulators, which test the core.
 #[doc(hidden)]
 pub mod sim;
 
-// The decisions of a server: timers, membership, the apply loop, checkpoints, its files and its calls.
-#[doc(hidden)]
-pub mod apply;
-#[doc(hidden)]
-pub mod checkpoint;
-#[doc(hidden)]
-pub mod host;
-#[doc(hidden)]
-pub mod policy;
+// Raft, the store, and every other decision of a server.
+mod core;
 
-// The state machine of a server, and its five parts: keys with history and leases, users, links, shards and takeovers.
-#[doc(hidden)]
-pub mod auth;
-#[doc(hidden)]
-pub mod geo;
-#[doc(hidden)]
-pub mod machine;
-#[doc(hidden)]
-pub mod shard;
-#[doc(hidden)]
-pub mod state_machine;
-#[doc(hidden)]
-pub mod takeover;
+// Other crates reach the modules by the following paths. This crate names them by their folders.
 
-// The core: Raft, the sorted store, a replica and their encoding.
-pub mod codec;
-pub mod kv;
-pub mod raft;
-mod random;
-pub mod replica;
+#[doc(hidden)]
+pub use self::core::{apply, auth, checkpoint, geo, host, machine, shard, state_machine, takeover};
+#[doc(inline)]
+pub use self::core::{codec, kv, raft, replica};
+#[cfg(feature = "server")]
+#[doc(hidden)]
+pub use self::server::{api, handoff};
+#[cfg(feature = "server")]
+#[doc(inline)]
+pub use self::server::{embed, node, tls};
+#[doc(inline)]
+pub use self::sim::cluster;
+#[doc(hidden)]
+pub use self::sim::recording;
+
+/// What only the models and the tests need of the core. No promise of compatibility covers it.
+#[doc(hidden)]
+pub mod policy {
+    pub use crate::core::requests::*;
+    pub use crate::core::storage::*;
+}
 
 /// The name in release 0.1.1.
 #[doc(hidden)]

@@ -6,9 +6,11 @@ use prost::Message;
 use tokio::time::timeout;
 use tonic::{Code, Request, Status};
 
-use crate::client::{ClientError, Endpoints, Reachable, Unreachable, call_streaming, request_timeout};
-use crate::node::breakdown::{DEPTH_MAX, PREFIX_BYTES_MAX};
-use crate::proto::dkv::Grouping;
+use crate::server::client::{
+    ClientError, Endpoints, Reachable, Unreachable, call_streaming, request_timeout,
+};
+use crate::server::node::breakdown::{DEPTH_MAX, PREFIX_BYTES_MAX};
+use crate::server::proto::dkv::Grouping;
 
 /// How long a member may send nothing, beyond the time of a sample.
 const SILENCE_MAX: Duration = Duration::from_secs(30);

@@ -5,9 +5,11 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::{member_table, warn};
-use crate::client::{ClientError, Endpoints, submit};
-use crate::proto::{Member, MemberListRequest, MemberListResponse, StatusRequest, StatusResponse, method};
+use super::output::{member_table, warn};
+use crate::server::client::{ClientError, Endpoints, submit};
+use crate::server::proto::{
+    Member, MemberListRequest, MemberListResponse, StatusRequest, StatusResponse, method,
+};
 
 /// How long an advertised address gets to say who is there. The command itself reports a member that stays silent.
 const ADVERTISED_TIMEOUT: Duration = Duration::from_secs(1);

@@ -19,9 +19,9 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt;
 
-use crate::node::metrics::DROPPED_LOG_LINES;
-use crate::node::output::{Output, open_to_append};
-use crate::tools::{escape, json};
+use crate::cli::output::{escape, json};
+use crate::server::node::metrics::DROPPED_LOG_LINES;
+use crate::server::node::output::{Output, open_to_append};
 
 /// How long an exiting process waits for its last log lines.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);

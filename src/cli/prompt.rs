@@ -7,7 +7,7 @@ use std::os::fd::AsFd;
 use nix::sys::termios::SpecialCharacterIndices::{VEOL, VINTR};
 use nix::sys::termios::{LocalFlags, SetArg, tcgetattr, tcsetattr};
 
-use crate::tools::escape;
+use crate::cli::output::escape;
 
 /// A terminal takes no longer line.
 pub(super) const LINE_BYTES_MAX: usize = 4096;

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until, timeout};
 
+use super::output::warn;
 use super::request::HexLease;
-use super::warn;
-use crate::client::{ClientError, Endpoints, Failover, call, request_timeout, requiring_leader};
-use crate::proto::{LeaseKeepAliveRequest, LeaseKeepAliveResponse, method};
+use crate::server::client::{ClientError, Endpoints, Failover, call, request_timeout, requiring_leader};
+use crate::server::proto::{LeaseKeepAliveRequest, LeaseKeepAliveResponse, method};
 
 /// A lease is renewed this often per time to live, so that it survives a renewal that fails.
 const RENEWALS_PER_TTL: u32 = 3;

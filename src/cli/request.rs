@@ -9,11 +9,11 @@ use std::sync::LazyLock;
 
 use serde::{Serialize, Serializer};
 
-use super::preview::binary_object;
-use super::{FAILED, fail, print};
-use crate::client::{ClientError, Endpoints, prefix_range};
-use crate::proto::{KeyValue, ResponseHeader};
-use crate::tools::{escape, json};
+use super::output::preview::binary_object;
+use super::output::{FAILED, fail, print};
+use crate::cli::output::{escape, json};
+use crate::server::client::{ClientError, Endpoints, prefix_range};
+use crate::server::proto::{KeyValue, ResponseHeader};
 
 /// The endpoints and the output format.
 #[derive(clap::Args, Debug)]

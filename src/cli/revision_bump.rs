@@ -3,8 +3,8 @@
 //! Clients may have seen revisions that a backup or a surviving member lacks. Skipping those revisions keeps the new
 //! cluster from assigning them to other values.
 
-use crate::kv::View;
-use crate::node::SharedEngine;
+use crate::core::kv::View;
+use crate::server::node::SharedEngine;
 
 /// The highest log index that a bump may reach. The API's revisions are signed 64-bit numbers, so half of them remain.
 const INDEX_MAX: u64 = 1 << 62;

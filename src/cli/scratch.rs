@@ -6,7 +6,7 @@ use std::{io, process, thread};
 
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::node::etcd::scratch::{Scratch, failed, remove_all_and};
+use crate::server::node::etcd::scratch::{Scratch, failed, remove_all_and};
 
 const REMEDY: &str = ". Choose another --scratch-dir";
 

@@ -13,11 +13,11 @@ use tokio::io::AsyncReadExt;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 
-use super::FAILED;
 use super::log::Logger;
-use crate::embed::Stop;
-use crate::node::runtime;
-use crate::threads;
+use super::output::FAILED;
+use crate::server::embed::Stop;
+use crate::server::node::runtime;
+use crate::server::threads;
 
 /// How long a server may take to stop, in addition to the time for a leadership transfer and open requests.
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);

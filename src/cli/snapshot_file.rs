@@ -5,18 +5,19 @@ use std::io::{self, Write};
 use std::path::Path;
 use std::sync::Arc;
 
-use super::{scratch, warn};
-use crate::codec::Crc32c;
-use crate::kv::{Engine, EngineError, Key, KeyRange, KeyValue, Members, Position, Sessions, View};
-use crate::machine::{Meta, Row, Shipped, Table, Tables, Usage, write_snapshot};
-use crate::node::backup::{self, Frame, Progress, Summary};
-use crate::node::backups::Location;
-use crate::node::disk::DiskFile;
-use crate::node::etcd::layout::is_outdated;
-use crate::node::etcd::scratch::Scratch;
-use crate::node::etcd::snapshot::{self as etcd, Converted};
-use crate::node::storage::snapshots::{CHUNK_BYTES, Put};
-use crate::node::{SharedEngine, StoredEngine};
+use super::output::warn;
+use super::scratch;
+use crate::core::codec::Crc32c;
+use crate::core::kv::{Engine, EngineError, Key, KeyRange, KeyValue, Members, Position, Sessions, View};
+use crate::core::machine::{Meta, Row, Shipped, Table, Tables, Usage, write_snapshot};
+use crate::server::node::backup::{self, Frame, Progress, Summary};
+use crate::server::node::backups::Location;
+use crate::server::node::disk::DiskFile;
+use crate::server::node::etcd::layout::is_outdated;
+use crate::server::node::etcd::scratch::Scratch;
+use crate::server::node::etcd::snapshot::{self as etcd, Converted};
+use crate::server::node::storage::snapshots::{CHUNK_BYTES, Put};
+use crate::server::node::{SharedEngine, StoredEngine};
 
 const CLIENT_CACHE_BYTES: u64 = 16 << 20;
 

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use toml::de::DeValue;
 
-use crate::tools::escape;
+use crate::cli::output::escape;
 
 pub(super) const FILE_BYTES_MAX: usize = 1 << 20;
 

@@ -3,7 +3,7 @@
 use alloc::vec::Vec;
 use core::fmt;
 
-use crate::raft::Bytes;
+use crate::core::raft::Bytes;
 
 /// One operation of a client. Clients have one operation outstanding at a time.
 #[derive(Clone, Debug, PartialEq, Eq)]

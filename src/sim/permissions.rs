@@ -10,13 +10,13 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use super::isolation::Anomaly;
-use crate::auth::{self, Access, Accounts, AuthError, Caller, Change, Need, Permission, Secret, User};
-use crate::codec::{from_bytes, to_bytes};
-use crate::kv::{self, Compare, Delete, KeyRange, LeaseId, Put, SimpleOp, TxnOp};
-use crate::machine::{self, Lease, Level, Meta, Op, Outcome, Refusal, Tables};
-use crate::raft::Bytes;
-use crate::state_machine::Response;
-use crate::{geo, shard};
+use crate::core::auth::{self, Access, Accounts, AuthError, Caller, Change, Need, Permission, Secret, User};
+use crate::core::codec::{from_bytes, to_bytes};
+use crate::core::kv::{self, Compare, Delete, KeyRange, LeaseId, Put, SimpleOp, TxnOp};
+use crate::core::machine::{self, Lease, Level, Meta, Op, Outcome, Refusal, Tables};
+use crate::core::raft::Bytes;
+use crate::core::state_machine::Response;
+use crate::core::{geo, shard};
 
 const IN_MEMORY: &str = "an engine in memory does not fail";
 const ROOT: &str = "root";

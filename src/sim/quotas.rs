@@ -11,13 +11,13 @@ use core::fmt::Debug;
 
 use super::isolation::Anomaly;
 use super::permissions::decision_of;
-use crate::kv::{self, KeyRange, View};
-use crate::machine::{
+use crate::core::kv::{self, KeyRange, View};
+use crate::core::machine::{
     self, Command, Decoded, Excess, Level, LimitChange, Meta, Mode, Outcome, QuotaState, RateLimit,
     ReferenceEngine, Refusal, Resource, RowChange, Table, Tables, commit_rows,
 };
-use crate::raft::{Bytes, Entry, Payload};
-use crate::state_machine::{self, Envelope, Response, Rules, StateMachine};
+use crate::core::raft::{Bytes, Entry, Payload};
+use crate::core::state_machine::{self, Envelope, Response, Rules, StateMachine};
 
 const IN_MEMORY: &str = "an engine in memory does not fail";
 

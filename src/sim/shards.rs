@@ -6,10 +6,10 @@ use alloc::vec::Vec;
 
 use super::isolation::{Anomaly, Transaction};
 use super::servers::{self, Feature, PRESET_ROUNDS, Plan, Violation};
-use crate::machine::ReferenceEngine;
-use crate::shard::{self, Rules};
-use crate::state_machine::RuleSet;
-use crate::{auth, geo, host, machine};
+use crate::core::machine::ReferenceEngine;
+use crate::core::shard::{self, Rules};
+use crate::core::state_machine::RuleSet;
+use crate::core::{auth, geo, host, machine};
 
 /// The production rules. The page size is sampled from the seed.
 pub type SmallPages = shard::Shipped;

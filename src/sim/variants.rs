@@ -5,7 +5,7 @@
 
 use alloc::vec::Vec;
 
-use crate::{auth, geo, kv, machine, shard};
+use crate::core::{auth, geo, kv, machine, shard};
 
 /// An enum whose variants have names.
 pub trait Variants {

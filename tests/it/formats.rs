@@ -296,7 +296,7 @@ fn row<'a>(document: &'a str, cell: usize, name: &str) -> Vec<&'a str> {
 fn every_message_has_its_rows_and_they_are_true() {
     let protocol = read("docs/internals/protocol.md");
     let formats = read("docs/internals/formats.md");
-    let source = read("src/raft/message.rs");
+    let source = read("src/core/raft/message.rs");
     let kinds = source.split("pub enum MessageKind {").nth(1).and_then(|rest| rest.split('}').next());
     let kinds = kinds.unwrap_or_default().split(',').map(|kind| kind.trim().to_string());
     let kinds: BTreeSet<String> = kinds.filter(|kind| !kind.is_empty()).collect();

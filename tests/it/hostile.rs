@@ -122,7 +122,7 @@ fn call(stream: u8, method: &str, length: u32, message: &[u8]) -> Vec<u8> {
     frame(1, 4, stream, &fields).into_iter().chain(data).collect()
 }
 
-/// The handshake from member 2 to member 1, with an empty address. `src/node/transport/handshake.rs` has the format.
+/// The handshake from member 2 to member 1, with an empty address. `src/server/node/transport/handshake.rs` has the format.
 fn handshake(cluster: u64) -> Vec<u8> {
     let words = [cluster, 2, 1, 4, 1, 6, 0, 0, 0].map(u64::to_le_bytes).concat();
     [&b"DKVPEERS\x02\0\x02\0\x48\0\0\0"[..], &words, &[0, 0]].concat()

@@ -151,9 +151,9 @@ fn the_manual_uses_only_commands_and_flags_that_exist() {
 /// The server has no reflection service, so this test looks for the constant of each method in the router's source.
 #[test]
 fn the_api_page_has_every_routed_method() {
-    let router = read("src/api/router.rs") + &read("src/api/auth/service.rs");
+    let router = read("src/server/api/router.rs") + &read("src/server/api/auth/service.rs");
     let words: BTreeSet<_> = router.split(|c: char| !c.is_alphanumeric() && !"_:".contains(c)).collect();
-    let constants = read("src/proto/generated/method.rs");
+    let constants = read("src/server/proto/generated/method.rs");
     let mut actual = BTreeSet::new();
     for module in constants.split("pub mod ").skip(1) {
         let (service, body) = module.split_once(' ').expect("a module has a body");

@@ -1,7 +1,7 @@
 //! Cuts the power of a complete server at each of its disk operations in turn. The server must restart with
 //! every acknowledged write.
 //!
-//! This covers bootstrap, snapshots, log purging and member metadata. `src/node/storage/wal` has many more
+//! This covers bootstrap, snapshots, log purging and member metadata. `src/server/node/storage/wal` has many more
 //! crash tests for the log alone. Not covered: recovering lost data from other members.
 
 use std::future::pending;

@@ -1,4 +1,4 @@
-//! Checks that `src/proto/generated` is generated from the `.proto` files in `src/proto`.
+//! Checks that `src/server/proto/generated` is generated from the `.proto` files in `src/server/proto`.
 //!
 //! A checksum covers the generator's source, its inputs and its outputs, so the check needs no generator. With
 //! `DKV_BLESS=1` the test builds `tests/protogen` and rewrites the folder.
@@ -20,9 +20,9 @@ fn files(folder: &str, extension: &str) -> Vec<PathBuf> {
 fn checksum() -> String {
     let paths = [
         files("tests/protogen", "rs"),
-        files("src/proto", "proto"),
-        files("src/proto/generated", "rs"),
-        files("src/proto/generated", "bin"),
+        files("src/server/proto", "proto"),
+        files("src/server/proto/generated", "rs"),
+        files("src/server/proto/generated", "bin"),
     ];
     let contents = paths.iter().flatten().map(|path| fs::read(path).expect("the file is readable"));
     format!("{:08x}\n", contents.fold(0, |sum, bytes| crc32c::crc32c_append(sum, &bytes)))
@@ -30,7 +30,7 @@ fn checksum() -> String {
 
 #[test]
 fn the_generated_code_is_fresh() {
-    let path = Path::new(ROOT).join("src/proto/generated/checksum");
+    let path = Path::new(ROOT).join("src/server/proto/generated/checksum");
     if env::var_os("DKV_BLESS").is_some() {
         let mut generator = Command::new(env!("CARGO"));
         generator.args(["run", "--quiet", "--locked", "--manifest-path", "tests/protogen/Cargo.toml"]);

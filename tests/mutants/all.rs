@@ -1,4 +1,4 @@
-//! The tests that run against each mutant of `src/raft`, `src/replica` and `src/kv`.
+//! The tests that run against each mutant of `raft`, `replica` and `kv` in `src/core`.
 //!
 //! Every mutant needs a build, so the core and its quick tests form one crate that recompiles incrementally. The
 //! models and the command line are omitted because they are slow to build. The feature `thorough` adds slower tests
@@ -16,53 +16,30 @@ extern crate alloc;
 extern crate self as dkv;
 
 #[cfg(feature = "thorough")]
-#[path = "../../src/apply/mod.rs"]
-pub mod apply;
-#[cfg(feature = "thorough")]
-#[path = "../../src/auth/mod.rs"]
-pub mod auth;
-#[cfg(feature = "thorough")]
-#[path = "../../src/checkpoint/mod.rs"]
-pub mod checkpoint;
-#[path = "../../src/cluster/mod.rs"]
-pub mod cluster;
-#[path = "../../src/codec/mod.rs"]
-pub mod codec;
-#[cfg(feature = "thorough")]
-#[path = "../../src/geo/mod.rs"]
-pub mod geo;
-#[cfg(feature = "thorough")]
-#[path = "../../src/host/mod.rs"]
-pub mod host;
-#[path = "../../src/kv/mod.rs"]
-pub mod kv;
-#[cfg(feature = "thorough")]
-#[path = "../../src/machine/mod.rs"]
-pub mod machine;
-#[cfg(feature = "thorough")]
-#[path = "../../src/policy/mod.rs"]
-pub mod policy;
-#[path = "../../src/raft/mod.rs"]
-pub mod raft;
-#[path = "../../src/random.rs"]
-mod random;
-#[cfg(feature = "thorough")]
-#[path = "../../src/recording/mod.rs"]
-pub mod recording;
-#[path = "../../src/replica/mod.rs"]
-pub mod replica;
-#[cfg(feature = "thorough")]
-#[path = "../../src/shard/mod.rs"]
-pub mod shard;
+#[path = "../../src/core/mod.rs"]
+mod core;
 #[cfg(feature = "thorough")]
 #[path = "../../src/sim/mod.rs"]
 pub mod sim;
-#[cfg(feature = "thorough")]
-#[path = "../../src/state_machine/mod.rs"]
-pub mod state_machine;
-#[cfg(feature = "thorough")]
-#[path = "../../src/takeover/mod.rs"]
-pub mod takeover;
+
+#[cfg(not(feature = "thorough"))]
+#[path = "../../src/core"]
+mod core {
+    pub mod codec;
+    pub mod kv;
+    pub mod raft;
+    pub(crate) mod random;
+    pub mod replica;
+}
+#[cfg(not(feature = "thorough"))]
+#[path = "../../src/sim"]
+mod sim {
+    pub mod cluster;
+}
+
+// The paths by which the tests know these modules.
+pub use self::core::*;
+pub use self::sim::cluster;
 
 /// The parts of the tests' kit that start no process.
 #[path = "../it/kit"]

@@ -1,4 +1,4 @@
-//! The first tests for mutants of `src/kv`: the store and its codec, without a cluster.
+//! The first tests for mutants of `src/core/kv`: the store and its codec, without a cluster.
 //!
 //! This crate builds in half the time of `all.rs`, which then gets the survivors.
 #![allow(
@@ -12,14 +12,15 @@
 extern crate alloc;
 extern crate self as dkv;
 
-#[path = "../../src/codec/mod.rs"]
-pub mod codec;
-#[path = "../../src/kv/mod.rs"]
-pub mod kv;
-#[path = "../../src/raft/mod.rs"]
-pub mod raft;
-#[path = "../../src/replica/mod.rs"]
-pub mod replica;
+#[path = "../../src/core"]
+mod core {
+    pub mod codec;
+    pub mod kv;
+    pub mod raft;
+    pub mod replica;
+}
+// The paths by which the tests know these modules.
+pub use self::core::*;
 
 #[path = "../it/kit"]
 mod kit {

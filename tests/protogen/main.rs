@@ -1,4 +1,4 @@
-//! Rewrites `src/proto/generated` from the `.proto` files in `src/proto`. It runs in the repository's root.
+//! Rewrites `src/server/proto/generated` from the `.proto` files in `src/server/proto`. It runs in the repository's root.
 
 use std::error::Error;
 use std::fs;
@@ -10,8 +10,8 @@ use prost_build::{Config, Module};
 use prost_types::FileDescriptorProto;
 use prost_types::field_descriptor_proto::Label;
 
-const SOURCES: &str = "src/proto";
-const OUTPUT: &str = "src/proto/generated";
+const SOURCES: &str = "src/server/proto";
+const OUTPUT: &str = "src/server/proto/generated";
 
 /// The packages whose descriptors the JSON gateway gets.
 const GATEWAY_PACKAGES: [&str; 3] = ["etcdserverpb", "v3lockpb", "v3electionpb"];
@@ -111,7 +111,7 @@ fn messages(file: &FileDescriptorProto, all: &[FileDescriptorProto]) -> Result<S
     config.btree_map(["."]).disable_comments(["."]);
     for other in all.iter().filter(|other| is_local(other) && other.name != file.name) {
         for name in other.message_type.iter().map(|message| message.name()) {
-            let rust_path = format!("crate::proto::generated::{}::{name}", stem(other));
+            let rust_path = format!("crate::server::proto::generated::{}::{name}", stem(other));
             config.extern_path(format!(".{}.{name}", other.package()), rust_path);
         }
     }
@@ -125,7 +125,7 @@ fn messages(file: &FileDescriptorProto, all: &[FileDescriptorProto]) -> Result<S
     config.field_attribute("ReplicaState.voters", "#[serde(skip)]");
     config.field_attribute(
         "ReplicaReport.member_id",
-        r#"#[serde(serialize_with = "crate::proto::hexadecimal")]"#,
+        r#"#[serde(serialize_with = "crate::server::proto::hexadecimal")]"#,
     );
 
     let module = |file: &FileDescriptorProto| Module::from_parts([stem(file)]);

@@ -1,7 +1,7 @@
 //! The report that `--report` writes, and the merge of the reports of a run's shards.
 //!
 //! A report holds no times and no memory sizes, so the merge of all shards equals the report of the unsharded
-//! run. `dkv sim` writes the same format (`src/tools/campaign/report.rs`), and its tests include this file.
+//! run. `dkv sim` writes the same format (`src/lab/campaign/report.rs`), and its tests include this file.
 
 use std::collections::{BTreeMap, BTreeSet};
 

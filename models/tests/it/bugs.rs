@@ -107,11 +107,11 @@ fn every_rule_is_asked_and_can_be_broken() {
     // any time to live.
     const UNBREAKABLE: &[&str] = &["survivors", "session_ttl_entries"];
     let sources = [
-        ("src/raft/rules.rs", "pub trait Rules"),
-        ("src/replica/rules.rs", "pub trait Rules"),
-        ("src/kv/rules.rs", "pub trait Rules"),
-        ("src/cluster/disk.rs", "pub trait DiskRules"),
-        ("src/cluster/links.rs", "pub trait LinkRules"),
+        ("src/core/raft/rules.rs", "pub trait Rules"),
+        ("src/core/replica/rules.rs", "pub trait Rules"),
+        ("src/core/kv/rules.rs", "pub trait Rules"),
+        ("src/sim/cluster/disk.rs", "pub trait DiskRules"),
+        ("src/sim/cluster/links.rs", "pub trait LinkRules"),
     ];
     let mut rules = BTreeSet::new();
     for (file, start) in sources {

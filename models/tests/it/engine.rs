@@ -15,8 +15,9 @@ fn every_bug_is_found() {
 #[test]
 fn every_rule_has_a_bug() {
     let injected = include_str!("../../src/engine/bugs.rs");
-    let rules =
-        include_str!("../../../src/checkpoint/rules.rs").lines().filter(|line| line.starts_with("    fn "));
+    let rules = include_str!("../../../src/core/checkpoint/rules.rs")
+        .lines()
+        .filter(|line| line.starts_with("    fn "));
     let (replaced, missing): (Vec<_>, Vec<_>) = rules.partition(|signature| injected.contains(signature));
     assert!(!replaced.is_empty() && missing.is_empty(), "no bug replaces {missing:?}");
 }

@@ -63,7 +63,7 @@ fn every_rule_has_a_bug() {
         signatures.filter_map(|signature| signature.split('(').next()).collect::<Vec<_>>()
     };
     let injected = names(include_str!("../../src/host/bugs/injected.rs"));
-    let rules = names(include_str!("../../../src/host/rules.rs"));
+    let rules = names(include_str!("../../../src/core/host/rules.rs"));
     assert!(
         rules.len() > 10 && rules.iter().all(|rule| injected.contains(rule)),
         "{rules:?} and {injected:?}"

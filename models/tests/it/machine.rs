@@ -23,7 +23,7 @@ fn every_rule_has_a_bug() {
     injected.extend(names(include_str!("../../src/host/bugs/injected.rs")));
     // The shard model has the rule for the rows of locks.
     injected.extend(names(include_str!("../../src/shard/bugs.rs")));
-    let mut rules = names(include_str!("../../../src/machine/rules.rs"));
+    let mut rules = names(include_str!("../../../src/core/machine/rules.rs"));
     assert!(rules.len() > 10, "{rules:?}");
     rules.retain(|rule| !injected.contains(rule));
     assert!(rules.is_empty(), "no bug replaces {rules:?}");

@@ -20,7 +20,7 @@ fn every_bug_is_found() {
 fn every_rule_is_replaced() {
     let injected = include_str!("../../src/shard/bugs.rs");
     let rules =
-        include_str!("../../../src/shard/rules.rs").lines().filter(|line| line.starts_with("    fn "));
+        include_str!("../../../src/core/shard/rules.rs").lines().filter(|line| line.starts_with("    fn "));
     let (replaced, missing): (Vec<_>, Vec<_>) = rules.partition(|signature| injected.contains(signature));
     assert!(!replaced.is_empty() && missing.is_empty(), "no bug replaces {missing:?}");
 }

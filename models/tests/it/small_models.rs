@@ -17,7 +17,7 @@ macro_rules! tests {
 
             #[test]
             fn every_rule_is_replaced() {
-                let rules = include_str!(concat!("../../../src/", stringify!($module), "/rules.rs"));
+                let rules = include_str!(concat!("../../../src/core/", stringify!($module), "/rules.rs"));
                 let injected = include_str!(concat!("../../src/", stringify!($module), "/bugs.rs"));
                 let signatures = rules.lines().filter(|line| line.starts_with("    fn "));
                 let names = signatures.filter_map(|signature| signature.split_inclusive('(').next());

@@ -7,11 +7,14 @@
 extern crate alloc;
 
 // The server's own source files. Linking `dkv` instead would compile the whole library once for each engine.
-#[path = "../../../src/handoff/mod.rs"]
+#[path = "../../../src/server/handoff/mod.rs"]
 #[allow(dead_code, unused_imports, unreachable_pub, reason = "this is a part of a library")]
 mod handoff;
-#[path = "../../../src/host/read_batches.rs"]
-mod host;
+#[path = "../../../src/core"]
+mod core {
+    #[path = "host/read_batches.rs"]
+    pub(crate) mod host;
+}
 
 mod bugs;
 mod channels;

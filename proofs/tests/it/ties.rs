@@ -34,7 +34,7 @@ const WITHOUT_ACTION: [(&str, &str); 16] = [
     ("handle_read_response", "forwards a confirmed read index"),
 ];
 fn source(theory: Theory, module: &str) -> String {
-    let folder = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../src").join(theory.code());
+    let folder = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../src/core").join(theory.code());
     let path = folder.join(format!("{module}.rs"));
     std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }

@@ -1,6 +1,6 @@
 //! Gives every command that connects the same settings, from flags, `DKV_*` variables and contexts.
 //!
-//! A value becomes an argument, so the flag alone defines what is valid. [`Login`](crate::client::Login) reads the
+//! A value becomes an argument, so the flag alone defines what is valid. [`Login`](crate::server::client::Login) reads the
 //! variables for users and passwords itself, because it tries several readings of them.
 
 pub(super) mod contexts;
@@ -14,9 +14,9 @@ use std::time::Duration;
 use clap::{Arg, ArgMatches, Command};
 
 use self::sources::{Additions, Given};
-use super::{USAGE, warn};
-use crate::client::set_command_timeout;
-use crate::node::durations::parse_duration;
+use super::output::{USAGE, warn};
+use crate::server::client::set_command_timeout;
+use crate::server::node::durations::parse_duration;
 
 /// The flags of every command that connects. Each has a variable.
 pub(super) const FLAGS: [&str; 8] =

@@ -11,8 +11,8 @@ use clap::{ArgMatches, Command};
 use super::contexts::{Context, ContextError, Contexts};
 use super::variables::{self, Misspelt, variable};
 use super::{FLAGS, connects, find_flag};
+use crate::cli::output::warn;
 use crate::cli::prompt::Terminal;
-use crate::cli::warn;
 
 /// The flags that name a cluster.
 const NAMING: [&str; 2] = ["context", "endpoints"];

@@ -7,8 +7,8 @@ use std::path::Path;
 use clap::Command;
 
 use super::{FLAGS, SOURCE_FLAGS, find_flag};
-use crate::cli::warn;
-use crate::tls::text::bare;
+use crate::cli::output::warn;
+use crate::server::tls::text::bare;
 
 /// What other programs call these settings.
 const SYNONYMS: [(&str, &str); 3] = [("timeout", "command-timeout"), ("pwd", "password"), ("ctx", "context")];

@@ -8,7 +8,7 @@ mod reference;
 
 use std::fmt::Write;
 
-use clap::{Command, CommandFactory};
+use clap::Command;
 
 const GROUPS: [(&str, &str); 6] = [
     ("Commands to run a cluster", "up serve cert completions version"),
@@ -22,9 +22,8 @@ const GROUPS: [(&str, &str); 6] = [
     ("Commands to test dkv", "bench torture sim scenario demo replay workload"),
 ];
 
-/// The parser of the whole command line.
-pub(super) fn command() -> Command {
-    let command = super::Arguments::command();
+/// Makes the help of `command` list its subcommands in groups.
+pub(super) fn with_groups(command: Command) -> Command {
     let mut listing = String::new();
     let style = *command.get_styles().get_header();
     for (heading, names) in GROUPS {
@@ -49,7 +48,7 @@ mod tests {
     #[test]
     fn every_command_is_in_one_group() {
         let mut listed = Vec::from_iter(GROUPS.iter().flat_map(|(_, names)| names.split(' ')));
-        let command = command();
+        let command = crate::cli::commands::parser();
         let mut actual = Vec::from_iter(command.get_subcommands().map(Command::get_name));
         listed.sort_unstable();
         actual.sort_unstable();

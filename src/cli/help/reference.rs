@@ -101,7 +101,7 @@ fn section(path: &str, command: &Command) -> String {
 }
 
 fn page() -> String {
-    let mut root = super::command();
+    let mut root = crate::cli::commands::parser();
     root.build();
     let find = |name: &str| root.find_subcommand(name).expect("the command exists");
     let mut index = String::new();

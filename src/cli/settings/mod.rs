@@ -25,8 +25,8 @@ use clap::{Arg, Command};
 use self::etcd::Treatment;
 use self::origins::Origins;
 use self::unknown::Unknown;
-use crate::embed::config::headline;
-use crate::node::durations::parse_duration;
+use crate::server::embed::config::headline;
+use crate::server::node::durations::parse_duration;
 
 /// The setting that names the file.
 const FILE: &str = "config-file";

@@ -7,7 +7,7 @@ use clap::Command;
 
 use super::{Found, SettingsError, Source, etcd};
 use crate::cli::connection;
-use crate::tools::supervisor::Event;
+use crate::cli::supervisor::Event;
 
 /// Whether an argument names a flag. A negative number does not.
 fn is_flag(argument: &OsStr) -> bool {

@@ -8,14 +8,14 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::{Found, Source, etcd, items};
-use crate::api::RequestLimits;
-use crate::embed::config::api::KEEPALIVE_RANGE;
-use crate::embed::config::engine::size;
-use crate::embed::config::history::PROGRESS_INTERVAL_MIN;
-use crate::embed::config::tls::VALIDITY_YEARS_MAX;
-use crate::kv::check::TXN_OPS_CEILING;
-use crate::node::durations::parse_duration;
-use crate::tls::text::bare;
+use crate::core::kv::check::TXN_OPS_CEILING;
+use crate::server::api::RequestLimits;
+use crate::server::embed::config::api::KEEPALIVE_RANGE;
+use crate::server::embed::config::engine::size;
+use crate::server::embed::config::history::PROGRESS_INTERVAL_MIN;
+use crate::server::embed::config::tls::VALIDITY_YEARS_MAX;
+use crate::server::node::durations::parse_duration;
+use crate::server::tls::text::bare;
 
 pub(super) const RETENTION: &str = "auto-compaction-retention";
 

@@ -7,12 +7,12 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use super::state::{Cluster, IN_MEMORY, Process, TIMEOUT, is_majority};
-use crate::kv::{Key, Put, View};
-use crate::machine::{Op, Txn};
-use crate::raft::NodeId;
-use crate::shard::admin::MoveSize;
-use crate::shard::control::{Config, Control, Exit, Input};
-use crate::shard::{
+use crate::core::kv::{Key, Put, View};
+use crate::core::machine::{Op, Txn};
+use crate::core::raft::NodeId;
+use crate::core::shard::admin::MoveSize;
+use crate::core::shard::control::{Config, Control, Exit, Input};
+use crate::core::shard::{
     self, Change, Command, Coordinator, GroupId, Job, Map, Move, Next, Procedure, Query, Reply, Request,
     Rules, Slots, TxnError, slot_of,
 };

@@ -6,10 +6,10 @@ use alloc::vec::Vec;
 
 use super::actions::Action;
 use super::state::{Cluster, IN_MEMORY, Member, TIMEOUT};
-use crate::kv::{KeyRange, View};
-use crate::machine::Level;
-use crate::raft::NodeId;
-use crate::shard::{
+use crate::core::kv::{KeyRange, View};
+use crate::core::machine::Level;
+use crate::core::raft::NodeId;
+use crate::core::shard::{
     Cause, Change, GroupId, Job, Map, Placement, Rules, Slots, open_transactions, served_slots, slot_of,
 };
 

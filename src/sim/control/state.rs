@@ -7,13 +7,13 @@ use alloc::vec;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use crate::machine::{Level, Machine, ReferenceEngine, Sizes, Tables};
-use crate::raft::NodeId;
-use crate::shard::admin::{GroupSurvey, Survey};
-use crate::shard::control::{
+use crate::core::machine::{Level, Machine, ReferenceEngine, Sizes, Tables};
+use crate::core::raft::NodeId;
+use crate::core::shard::admin::{GroupSurvey, Survey};
+use crate::core::shard::control::{
     self, Control, Observation, ReplicaStatus, Share, StoreStatus, Work, replicas_of,
 };
-use crate::shard::{Call, GroupId, Job, Map, Rules};
+use crate::core::shard::{Call, GroupId, Job, Map, Rules};
 
 pub(super) const IN_MEMORY: &str = "an engine in memory does not fail";
 

@@ -4,8 +4,8 @@ use alloc::string::String;
 
 use super::actions::Action;
 use super::state::{Cluster, Setup};
-use crate::random::Random;
-use crate::shard::{GroupId, Rules};
+use crate::core::random::Random;
+use crate::core::shard::{GroupId, Rules};
 
 const KEYS: [&str; 6] = ["a", "b", "c", "x", "y", "z"];
 const ADDRESSES: u64 = 6;
@@ -83,7 +83,7 @@ pub fn walk<R: Rules>(seed: u64, mut trace: impl FnMut(Action)) -> Result<(), (&
 
 #[cfg(test)]
 mod tests {
-    use crate::shard::Shipped;
+    use crate::core::shard::Shipped;
 
     /// Each seed reaches a rare case: removing a dead member when space is short (87) or a second member is dead
     /// (4364), and a move that committed at level 2 and is short of space (4326).

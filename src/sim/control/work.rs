@@ -6,13 +6,13 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use super::state::{Cluster, Directory, IN_MEMORY, Peer, Replica};
-use crate::kv::View;
-use crate::machine::{RowChange, Tables};
-use crate::policy::routing::{Handling, NO_LEADER, holders};
-use crate::raft::{EntryId, NodeId, Refusal, Term};
-use crate::replica::Failure;
-use crate::shard::control::{Effect, Exit, Input, Outcome, Share, Task, Work};
-use crate::shard::{self, Call, Command, GroupId, Job, Map, Next, Procedure, Reply, Request, Rules};
+use crate::core::kv::View;
+use crate::core::machine::{RowChange, Tables};
+use crate::core::raft::{EntryId, NodeId, Refusal, Term};
+use crate::core::replica::Failure;
+use crate::core::requests::routing::{Handling, NO_LEADER, holders};
+use crate::core::shard::control::{Effect, Exit, Input, Outcome, Share, Task, Work};
+use crate::core::shard::{self, Call, Command, GroupId, Job, Map, Next, Procedure, Reply, Request, Rules};
 
 impl<R: Rules> Cluster<R> {
     pub(super) fn tick(&mut self, elapsed: Duration) {

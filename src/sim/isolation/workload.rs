@@ -17,10 +17,10 @@ use alloc::vec::Vec;
 use alloc::{format, vec};
 
 use super::{Access, Anomaly, Status, Transaction, check, report};
-use crate::kv::{Compare, Delete, KeyRange, KeyValue, Put, Range, Record, Relation, Target};
-use crate::machine::{Op, Txn};
-use crate::raft::Bytes;
-use crate::random::Random;
+use crate::core::kv::{Compare, Delete, KeyRange, KeyValue, Put, Range, Record, Relation, Target};
+use crate::core::machine::{Op, Txn};
+use crate::core::raft::Bytes;
+use crate::core::random::Random;
 
 const ACCOUNTS: u64 = 8;
 const OPENING_BALANCE: u64 = 10;

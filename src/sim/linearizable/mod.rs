@@ -41,7 +41,7 @@ use alloc::vec::Vec;
 use core::fmt;
 
 use super::history::{Found, Operation};
-use crate::raft::Bytes;
+use crate::core::raft::Bytes;
 use register::{KeyHistory, Register};
 use wgl::{Outcome, Stuck};
 
@@ -57,7 +57,7 @@ pub struct Start {
 /// The state of a new, empty store.
 impl Default for Start {
     fn default() -> Start {
-        Start { revision: crate::kv::Revision::FIRST.0, keys: BTreeMap::new() }
+        Start { revision: crate::core::kv::Revision::FIRST.0, keys: BTreeMap::new() }
     }
 }
 

@@ -18,7 +18,7 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use super::wgl::{Model, Timed};
-use crate::raft::Bytes;
+use crate::core::raft::Bytes;
 use crate::sim::history::{Call, Doing, Found, Operation, Return};
 
 /// The number of the register's value, or `None` if the key is absent.

@@ -33,7 +33,7 @@ use alloc::vec::Vec;
 
 use super::timeline::{self, Fact, FactKind, Inconsistency, Owned, Timeline, Unresolved, Walk};
 use super::{Start, Violation};
-use crate::raft::Bytes;
+use crate::core::raft::Bytes;
 use crate::sim::history::{Doing, Found, Operation, Return};
 
 /// An operation's relation to the sequence of revisions.

@@ -21,7 +21,7 @@ use alloc::vec::Vec;
 
 use super::register::{Access, KeyHistory, Register, State};
 use super::wgl::Model;
-use crate::raft::Bytes;
+use crate::core::raft::Bytes;
 use crate::sim::history::{Doing, Operation};
 
 /// Whether ordering the accesses of `key` by revision gives a valid linearization.

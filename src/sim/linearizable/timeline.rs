@@ -19,7 +19,7 @@ use alloc::string::String;
 use alloc::vec;
 use alloc::vec::Vec;
 
-use crate::raft::Bytes;
+use crate::core::raft::Bytes;
 use crate::sim::history::Found;
 
 /// The revisions that known writes own.

@@ -1,6 +1,6 @@
 //! The checks for linked clusters, and the preset of the [server simulation](super::servers) that links three.
 //!
-//! A *link* here is [replication between two clusters](crate::geo), not a network connection between members.
+//! A *link* here is [replication between two clusters](crate::core::geo), not a network connection between members.
 
 mod region;
 
@@ -10,7 +10,7 @@ use alloc::vec::Vec;
 pub use self::region::{PREFIX, Region, Writes, check_convergence, raise, unlink, write};
 use super::servers::Feature;
 use super::shards::{self, Report};
-use crate::geo;
+use crate::core::geo;
 
 /// The production rules. The batch size is sampled from the seed.
 pub type SmallBatches = geo::Shipped;

@@ -1,6 +1,6 @@
 //! One linked cluster as a single state machine, with the checks that the simulation and the model share.
 //!
-//! The terms are those of [replication between clusters](crate::geo):
+//! The terms are those of [replication between clusters](crate::core::geo):
 //!
 //! - A *region* is a whole cluster. Over a *link* it pulls batches of changes from another region, and merges them.
 //! - A *space* is one replicated key prefix, with its links.
@@ -19,14 +19,14 @@ use core::hash::{Hash, Hasher};
 use core::mem;
 
 use self::checks::{IN_MEMORY, Observation, Transition, check_tables, require};
-use crate::auth;
-use crate::codec::to_bytes;
-use crate::geo::{self, Batch, Change, Command, Peer, Pull, Reply, Rules, State, Version};
-use crate::kv::{self, Delete, Key, KeyRange, Members, Put, View};
-use crate::machine::{self, Level, ReferenceEngine, Sizes, Table, Tables, members_digest};
-use crate::raft::{Bytes, Entry, EntryId, Payload, Term};
+use crate::core::auth;
+use crate::core::codec::to_bytes;
+use crate::core::geo::{self, Batch, Change, Command, Peer, Pull, Reply, Rules, State, Version};
+use crate::core::kv::{self, Delete, Key, KeyRange, Members, Put, View};
+use crate::core::machine::{self, Level, ReferenceEngine, Sizes, Table, Tables, members_digest};
+use crate::core::raft::{Bytes, Entry, EntryId, Payload, Term};
+use crate::core::state_machine::{Proposal, RuleSet, StateMachine};
 use crate::sim::isolation::Anomaly;
-use crate::state_machine::{Proposal, RuleSet, StateMachine};
 
 /// The replicated prefix.
 pub const PREFIX: &str = "/";

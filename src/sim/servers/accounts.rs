@@ -5,15 +5,15 @@ use alloc::format;
 use alloc::sync::Arc;
 
 use super::properties::{Checked, Property};
-use crate::auth::{self, Caller, Need, ROOT};
-use crate::kv::KeyRange;
-use crate::machine::Tables;
-use crate::machine::watch::{Body, Rejection};
-use crate::raft::{Bytes, Index};
-use crate::shard;
+use crate::core::auth::{self, Caller, Need, ROOT};
+use crate::core::kv::KeyRange;
+use crate::core::machine::Tables;
+use crate::core::machine::watch::{Body, Rejection};
+use crate::core::raft::{Bytes, Index};
+use crate::core::shard;
+use crate::core::state_machine::Response;
 use crate::sim::isolation::Anomaly;
 use crate::sim::permissions::{Decision, Permissions, check_decision, decision_of};
-use crate::state_machine::Response;
 
 /// The caller of every request that names no other.
 pub(super) fn root() -> Caller {

@@ -4,9 +4,9 @@ use core::fmt;
 use core::time::Duration;
 
 use super::{Call, Release, Worker};
-use crate::cluster::links::Link;
-use crate::host::Ticket;
-use crate::raft::NodeId;
+use crate::core::host::Ticket;
+use crate::core::raft::NodeId;
+use crate::sim::cluster::links::Link;
 
 /// Names a client that watches.
 pub type WatchClient = u8;

@@ -11,20 +11,20 @@ use super::engine::{Content, Engine, Flush, IN_MEMORY, content, meta};
 use super::properties::{Property, Violation};
 use super::stores::{Flusher, Stores};
 use super::{Audit, Release, Situation};
-use crate::apply::{BACKLOG_FLUSHES, Executor, Flushable};
-use crate::checkpoint::copy::Image;
-use crate::cluster::disk::Disk;
-use crate::codec::kv::ApplyError;
-use crate::codec::packet::{open_snapshot_file, snapshot_file};
-use crate::host::metadata::Roster;
-use crate::host::{Input, SnapshotWork};
-use crate::kv::View;
-use crate::machine::{Level, Snapshot, Tables};
-use crate::policy::conversion::{Conversion, Tree};
-use crate::policy::copier::{Accepted, take_accepted};
-use crate::policy::flusher::Job;
-use crate::raft::{Bytes, Configuration, Entry, EntryId, NodeId, SnapshotMeta};
-use crate::state_machine::{Response, Rules, StateMachine};
+use crate::core::apply::{BACKLOG_FLUSHES, Executor, Flushable};
+use crate::core::checkpoint::copy::Image;
+use crate::core::codec::kv::ApplyError;
+use crate::core::codec::packet::{open_snapshot_file, snapshot_file};
+use crate::core::host::metadata::Roster;
+use crate::core::host::{Input, SnapshotWork};
+use crate::core::kv::View;
+use crate::core::machine::{Level, Snapshot, Tables};
+use crate::core::raft::{Bytes, Configuration, Entry, EntryId, NodeId, SnapshotMeta};
+use crate::core::state_machine::{Response, Rules, StateMachine};
+use crate::core::storage::conversion::{Conversion, Tree};
+use crate::core::storage::copier::{Accepted, take_accepted};
+use crate::core::storage::flusher::Job;
+use crate::sim::cluster::disk::Disk;
 
 /// Work for the snapshot worker.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

@@ -2,8 +2,8 @@
 
 use super::Situation;
 use super::properties::Violation;
-use crate::raft::{Bytes, Configuration, Entry, Index, NodeId};
-use crate::state_machine::Response;
+use crate::core::raft::{Bytes, Configuration, Entry, Index, NodeId};
+use crate::core::state_machine::Response;
 
 /// Follows the work of servers. The simulation compares it with a reference store, and a model keeps its own record.
 pub trait Audit {

@@ -2,10 +2,10 @@
 
 use alloc::{format, vec};
 
-use crate::host::{Request, Ticket};
-use crate::kv::{self, Delete, KeyRange, LeaseId, Put, Revision};
-use crate::machine::{Command, Op, Region, Setting, Txn};
-use crate::raft::NodeId;
+use crate::core::host::{Request, Ticket};
+use crate::core::kv::{self, Delete, KeyRange, LeaseId, Put, Revision};
+use crate::core::machine::{Command, Op, Region, Setting, Txn};
+use crate::core::raft::NodeId;
 
 /// The name of the region with this number.
 pub(super) fn region_name(number: u64) -> Region {

@@ -15,19 +15,19 @@ use super::properties::{Checked, Property};
 use super::recount::check_leases;
 use super::responses::{check_quota, check_response};
 use super::{Audit, Situation};
-use crate::codec::crc32c;
-use crate::host::metadata::{advertised_level, is_newcomer};
-use crate::host::{Outcome, Reply, Request, Ticket};
-use crate::kv::{Members, Revision, View};
-use crate::machine::{
+use crate::core::codec::crc32c;
+use crate::core::host::metadata::{advertised_level, is_newcomer};
+use crate::core::host::{Outcome, Reply, Request, Ticket};
+use crate::core::kv::{Members, Revision, View};
+use crate::core::machine::{
     self, Command, Lease, Level, Meta, QuotaState, ReferenceEngine, Sizes, TableEngine, Tables,
 };
-use crate::raft::{Bytes, Configuration, Entry, Index, NodeId, Payload, Term};
-use crate::replica::Failure;
-use crate::shard::{self, Slots};
+use crate::core::raft::{Bytes, Configuration, Entry, Index, NodeId, Payload, Term};
+use crate::core::replica::Failure;
+use crate::core::shard::{self, Slots};
+use crate::core::state_machine::{self, Response, Rules, StateMachine};
 use crate::sim::permissions::decision_of;
 use crate::sim::quotas;
-use crate::state_machine::{self, Response, Rules, StateMachine};
 
 /// A request without a reply.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

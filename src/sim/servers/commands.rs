@@ -3,10 +3,10 @@
 //! The match in [`kind`] has no wildcard. A new command therefore does not compile until it has a name there, and the
 //! tests of the simulation then fail until a run commits it.
 
-use crate::machine::{Command, Decoded};
-use crate::raft::{Bytes, Entry, Payload};
-use crate::state_machine::{Command as Any, Envelope};
-use crate::{auth, geo, kv, shard};
+use crate::core::machine::{Command, Decoded};
+use crate::core::raft::{Bytes, Entry, Payload};
+use crate::core::state_machine::{Command as Any, Envelope};
+use crate::core::{auth, geo, kv, shard};
 
 /// Passes an entry's command to `read`, without its wrappers.
 pub(super) fn read_command<T>(entry: &Entry<Bytes>, read: impl FnOnce(Any<'_>) -> Option<T>) -> Option<T> {

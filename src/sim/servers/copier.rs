@@ -1,4 +1,4 @@
-//! The messages of a [copy](crate::checkpoint::copy) between simulated servers, and the I/O under the shipped [`Copier`].
+//! The messages of a [copy](crate::core::checkpoint::copy) between simulated servers, and the I/O under the shipped [`Copier`].
 
 use alloc::collections::VecDeque;
 use alloc::sync::Arc;
@@ -8,12 +8,12 @@ use core::time::Duration;
 use super::engine::{Content, Flush, Head, Layer, RowKey};
 use super::stores::Stores;
 use super::{Audit, Situation};
-use crate::checkpoint::Shipped;
-use crate::checkpoint::copy::{Answer, Cursor, Fetch};
-use crate::checkpoint::values::Space;
-use crate::host::{CopyWork, Fetched, Input, SnapshotFault};
-use crate::policy::copier::{self, Accepted, Copier, Event, Executor};
-use crate::raft::{EntryId, Index, NodeId};
+use crate::core::checkpoint::Shipped;
+use crate::core::checkpoint::copy::{Answer, Cursor, Fetch};
+use crate::core::checkpoint::values::Space;
+use crate::core::host::{CopyWork, Fetched, Input, SnapshotFault};
+use crate::core::raft::{EntryId, Index, NodeId};
+use crate::core::storage::copier::{self, Accepted, Copier, Event, Executor};
 
 const NO_SPACE: &str = "the simulated disk is full";
 

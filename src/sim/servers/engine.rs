@@ -8,18 +8,18 @@ use alloc::vec::Vec;
 use core::marker::PhantomData;
 use core::ops::Bound;
 
-use crate::apply::Flushable;
-use crate::checkpoint::values::{self, Space, Spaces, Values, found_value, value_key};
-use crate::checkpoint::{self, FlushId, Overlay};
-use crate::kv::{
+use crate::core::apply::Flushable;
+use crate::core::checkpoint::values::{self, Space, Spaces, Values, found_value, value_key};
+use crate::core::checkpoint::{self, FlushId, Overlay};
+use crate::core::kv::{
     self, Batch, Change, EngineError, Key, KeyRange, KeyValue, Members, Position, Revision, Sessions, View,
 };
-use crate::machine::{
+use crate::core::machine::{
     IndexRow, Indexed, Level, Meta, Reference, Row, RowChange, Sizes, Table, TableEngine, Tables, Usage,
     commit_rows, write_snapshot,
 };
-use crate::raft::{Bytes, EntryId};
-use crate::state_machine::{Rules, StateMachine};
+use crate::core::raft::{Bytes, EntryId};
+use crate::core::state_machine::{Rules, StateMachine};
 
 pub(in crate::sim) const IN_MEMORY: &str = "a simulated engine does not fail";
 

@@ -3,9 +3,9 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-use crate::kv::{Key, KeyRange, Record, Revision, View};
-use crate::machine::watch::{Create, Selector};
-use crate::machine::{Command, Event};
+use crate::core::kv::{Key, KeyRange, Record, Revision, View};
+use crate::core::machine::watch::{Create, Selector};
+use crate::core::machine::{Command, Event};
 
 pub(super) fn live_keys(view: &impl View) -> BTreeMap<Key, Record> {
     let all = KeyRange::all();

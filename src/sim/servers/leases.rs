@@ -7,10 +7,10 @@ use core::time::Duration;
 
 use super::Situation;
 use super::properties::{Checked, Property};
-use crate::kv::LeaseId;
-use crate::machine::{Command, Decoded, Lease, Meta, Tables};
-use crate::raft::{Bytes, Entry, NodeId, Payload};
-use crate::state_machine::{Command as Any, Envelope};
+use crate::core::kv::LeaseId;
+use crate::core::machine::{Command, Decoded, Lease, Meta, Tables};
+use crate::core::raft::{Bytes, Entry, NodeId, Payload};
+use crate::core::state_machine::{Command as Any, Envelope};
 
 /// The time of a cluster whose members each have their own clock. Between two readings, the fastest clock counts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]

@@ -7,10 +7,10 @@ use alloc::vec::Vec;
 use super::engine::IN_MEMORY;
 use super::events::selected;
 use super::properties::{Checked, Property};
-use crate::kv::{KeyRange, KeyValue, Record, View};
-use crate::machine::watch::{Body, Message, Selector};
-use crate::machine::{Event, Sizes};
-use crate::shard::{Cursor, Page};
+use crate::core::kv::{KeyRange, KeyValue, Record, View};
+use crate::core::machine::watch::{Body, Message, Selector};
+use crate::core::machine::{Event, Sizes};
+use crate::core::shard::{Cursor, Page};
 
 /// What a message and each of its records cost beyond keys and values.
 const OVERHEAD_BYTES: usize = 64;

@@ -16,13 +16,13 @@ use super::properties::Violation;
 use super::server::{Directory, Process, Server, Worker};
 use super::start::{Start, Started};
 use super::{Audit, Settings};
-use crate::apply::Flushable;
-use crate::auth::Caller;
-use crate::checkpoint::copy::Fetch;
-use crate::host::turn::drain_effects;
-use crate::host::{Effect, Host, Input, Packet, Request, Rules, Ticket};
-use crate::raft::{Bytes, Durable, NodeId, Raft};
-use crate::state_machine::{self, Envelope, Proposal};
+use crate::core::apply::Flushable;
+use crate::core::auth::Caller;
+use crate::core::checkpoint::copy::Fetch;
+use crate::core::host::turn::drain_effects;
+use crate::core::host::{Effect, Host, Input, Packet, Request, Rules, Ticket};
+use crate::core::raft::{Bytes, Durable, NodeId, Raft};
+use crate::core::state_machine::{self, Envelope, Proposal};
 
 /// What one [`Member`] sends to another.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

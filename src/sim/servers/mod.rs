@@ -1,6 +1,6 @@
-//! Deterministic simulation of whole servers: each runs the shipped [`Host`](crate::host::Host),
-//! [`ApplyLoop`](crate::apply::ApplyLoop), [`Admission`](crate::host::admission::Admission) and
-//! [`policy`](crate::policy) over a simulated disk, network and clock.
+//! Deterministic simulation of whole servers: each runs the shipped [`Host`](crate::core::host::Host),
+//! [`ApplyLoop`](crate::core::apply::ApplyLoop), [`Admission`](crate::core::host::admission::Admission) and
+//! the decisions in `core/storage` and `core/requests` over a simulated disk, network and clock.
 //!
 //! The rest of [`sim`](super) checks Raft's invariants on bare replicas. This module checks what clients and operators
 //! see of a server.

@@ -4,10 +4,12 @@ use alloc::format;
 
 use super::properties::{Checked, Property};
 use super::server::Process;
-use crate::host::{ApplyWork, CopyWork, Effect, Input, Packet, Rules, SnapshotFault, SnapshotWork, Thread};
-use crate::raft::{Envelope, Message, Refusal};
-use crate::replica::Failure;
-use crate::state_machine;
+use crate::core::host::{
+    ApplyWork, CopyWork, Effect, Input, Packet, Rules, SnapshotFault, SnapshotWork, Thread,
+};
+use crate::core::raft::{Envelope, Message, Refusal};
+use crate::core::replica::Failure;
+use crate::core::state_machine;
 
 /// A fault that a host has reported, and whose end it must report too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

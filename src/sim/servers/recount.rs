@@ -6,8 +6,8 @@ use alloc::vec::Vec;
 
 use super::engine::IN_MEMORY;
 use super::properties::{Checked, Property};
-use crate::kv::{KeyRange, LeaseId};
-use crate::machine::{Place, Removal, Table, Tables};
+use crate::core::kv::{KeyRange, LeaseId};
+use crate::core::machine::{Place, Removal, Table, Tables};
 
 /// Each lease lists exactly its live keys, and has the number of those that are marked as counted.
 pub(super) fn check_leases(view: &impl Tables) -> Checked {

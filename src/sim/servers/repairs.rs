@@ -6,9 +6,9 @@ use alloc::format;
 use core::time::Duration;
 
 use super::properties::{Checked, Property, Violation};
-use crate::host::Input;
-use crate::machine::{Region, Settings};
-use crate::raft::{Bytes, Index, Node, NodeId, Raft};
+use crate::core::host::Input;
+use crate::core::machine::{Region, Settings};
+use crate::core::raft::{Bytes, Index, Node, NodeId, Raft};
 
 /// What one process has been told about the other members. Times are by its own clock.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]

@@ -4,11 +4,11 @@ use alloc::collections::BTreeMap;
 use alloc::format;
 
 use super::properties::{Checked, Property};
-use crate::codec::{from_bytes, to_bytes};
-use crate::kv::{Key, KeyValue, Record};
-use crate::machine::{self, Decoded, OpOutcome, Outcome};
-use crate::state_machine::{Command, Proposal, Response};
-use crate::{geo, shard};
+use crate::core::codec::{from_bytes, to_bytes};
+use crate::core::kv::{Key, KeyValue, Record};
+use crate::core::machine::{self, Decoded, OpOutcome, Outcome};
+use crate::core::state_machine::{Command, Proposal, Response};
+use crate::core::{geo, shard};
 
 /// A follower gets its response over the wire, and the size of the returned keys and values counts against a budget.
 pub(super) fn check_response(response: &Response) -> Checked {

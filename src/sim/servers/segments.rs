@@ -1,12 +1,12 @@
-//! The segment files of a simulated log, over which the shipped [archive](crate::policy::archive) decides.
+//! The segment files of a simulated log, over which the shipped [archive](crate::core::storage::archive) decides.
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use crate::host::Fetched;
-use crate::policy::archive::{Catalog, File, Lookup, Segment, free_segments, limit_bytes};
-use crate::raft::{Bytes, Index, Write};
+use crate::core::host::Fetched;
+use crate::core::raft::{Bytes, Index, Write};
+use crate::core::storage::archive::{Catalog, File, Lookup, Segment, free_segments, limit_bytes};
 
 /// The segments of a log, and those of its archive.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

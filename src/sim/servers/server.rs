@@ -20,23 +20,23 @@ use super::segments::Segments;
 use super::snapshots::SnapshotFaults;
 use super::stores::{Flusher, Stores};
 use super::{Audit, Release, Settings, Situation};
-use crate::apply::{ApplyLoop, Flushable};
-use crate::auth::WatchGuard;
-use crate::checkpoint::copy::{Fetch, Image};
-use crate::cluster::disk::{Disk, FaithfulDisk};
-use crate::host::admission::{Admission, Identity, Incarnation, LogPosition, Record};
-use crate::host::turn::Waiters;
-use crate::host::{
+use crate::core::apply::{ApplyLoop, Flushable};
+use crate::core::auth::WatchGuard;
+use crate::core::checkpoint::copy::{Fetch, Image};
+use crate::core::host::admission::{Admission, Identity, Incarnation, LogPosition, Record};
+use crate::core::host::turn::Waiters;
+use crate::core::host::{
     ApplyWork, CopyWork, Effect, Fetched, Host, Input, Output, Packet, ReplicaInput, Request, Rules,
     SavedTimers, SnapshotWork, Ticket,
 };
-use crate::machine::watch::{Message, Watchers};
-use crate::policy::conversion::Conversion;
-use crate::policy::copier::Copier;
-use crate::policy::quota::Quota;
-use crate::raft::{Bytes, Configuration, Durable, EntryId, NodeId, Raft};
-use crate::replica::Replica;
-use crate::{kv, state_machine};
+use crate::core::machine::watch::{Message, Watchers};
+use crate::core::raft::{Bytes, Configuration, Durable, EntryId, NodeId, Raft};
+use crate::core::replica::Replica;
+use crate::core::requests::quota::Quota;
+use crate::core::storage::conversion::Conversion;
+use crate::core::storage::copier::Copier;
+use crate::core::{kv, state_machine};
+use crate::sim::cluster::disk::{Disk, FaithfulDisk};
 
 /// A thread of a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -4,11 +4,11 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use crate::host::metadata::Capacity;
-use crate::host::{PeerLevels, Retention, Thresholds, Timeouts};
-use crate::machine::{EntryLimits, Level, Sizes};
-use crate::raft::{Limits, NodeId};
-use crate::replica::SnapshotPolicy;
+use crate::core::host::metadata::Capacity;
+use crate::core::host::{PeerLevels, Retention, Thresholds, Timeouts};
+use crate::core::machine::{EntryLimits, Level, Sizes};
+use crate::core::raft::{Limits, NodeId};
+use crate::core::replica::SnapshotPolicy;
 
 /// The program that a member runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -53,9 +53,9 @@ pub struct Settings {
     pub limits: Limits,
     /// When replicas take snapshots.
     pub snapshots: SnapshotPolicy,
-    /// See [`Config::ids_per_generation`](crate::host::Config::ids_per_generation).
+    /// See [`Config::ids_per_generation`](crate::core::host::Config::ids_per_generation).
     pub ids_per_generation: u64,
-    /// See [`Config::forwards_max`](crate::host::Config::forwards_max).
+    /// See [`Config::forwards_max`](crate::core::host::Config::forwards_max).
     pub forwards_max: usize,
     /// The release of a member for which no other is chosen.
     pub release: Release,
@@ -67,7 +67,7 @@ pub struct Settings {
     pub retention: Retention,
     /// The members from this id on offer themselves as spares.
     pub first_spare: Option<NodeId>,
-    /// See [`Config::is_sharded`](crate::host::Config::is_sharded).
+    /// See [`Config::is_sharded`](crate::core::host::Config::is_sharded).
     pub is_sharded: bool,
     /// The number of regions, or 0. A member's region is its id modulo this.
     pub regions: u64,
@@ -79,7 +79,7 @@ pub struct Settings {
     pub rows_per_piece: usize,
     /// How many changed rows a donor keeps for its recipients.
     pub kept_rows_max: u64,
-    /// See [`Config::archive_bytes`](crate::host::Config::archive_bytes).
+    /// See [`Config::archive_bytes`](crate::core::host::Config::archive_bytes).
     pub archive_bytes: u64,
     /// Whether this is a data group of a sharded cluster. Its watchers are then fed by any of its replicas.
     pub is_data_group: bool,
@@ -112,8 +112,8 @@ impl Settings {
             timeouts: Timeouts::default(),
             limits: Limits::default(),
             snapshots: SnapshotPolicy::default(),
-            ids_per_generation: crate::host::IDS_PER_GENERATION,
-            forwards_max: crate::host::FORWARDS_MAX,
+            ids_per_generation: crate::core::host::IDS_PER_GENERATION,
+            forwards_max: crate::core::host::FORWARDS_MAX,
             release: Release::Held,
             initial_releases: Vec::new(),
             late_member: None,

@@ -8,14 +8,14 @@ use super::applier::SnapshotJob;
 use super::commands::level_2_command;
 use super::properties::{Checked, Property, Violation};
 use super::server::{Process, Worked};
-use crate::checkpoint::is_checkpoint;
-use crate::cluster::disk::Disk;
-use crate::codec::crc32c;
-use crate::host::{Effect, Input, Packet, ReplicaInput, Rules, SnapshotFault, SnapshotWork};
-use crate::machine::Command;
-use crate::raft::progress::Flow;
-use crate::raft::{Bytes, EntryId, Message, NodeId};
-use crate::state_machine;
+use crate::core::checkpoint::is_checkpoint;
+use crate::core::codec::crc32c;
+use crate::core::host::{Effect, Input, Packet, ReplicaInput, Rules, SnapshotFault, SnapshotWork};
+use crate::core::machine::Command;
+use crate::core::raft::progress::Flow;
+use crate::core::raft::{Bytes, EntryId, Message, NodeId};
+use crate::core::state_machine;
+use crate::sim::cluster::disk::Disk;
 
 /// More failed writes than this at one instant cannot all have been queued before the first failure.
 const FAILURES_AT_ONCE_MAX: u32 = 8;

@@ -9,15 +9,15 @@ use core::marker::PhantomData;
 use super::applier::load_file;
 use super::engine::{Content, Engine, Flush};
 use super::properties::{Checked, Property, Violation};
-use crate::apply::Flushable;
-use crate::checkpoint::FlushId;
-use crate::checkpoint::copy::Donor;
-use crate::cluster::disk::Disk;
-use crate::machine::Tables;
-use crate::policy::flusher::{self, Job};
-use crate::policy::store::{self, Header, Listed, Opened};
-use crate::raft::{Bytes, EntryId, Index, NodeId, SnapshotMeta};
-use crate::state_machine::Rules;
+use crate::core::apply::Flushable;
+use crate::core::checkpoint::FlushId;
+use crate::core::checkpoint::copy::Donor;
+use crate::core::machine::Tables;
+use crate::core::raft::{Bytes, EntryId, Index, NodeId, SnapshotMeta};
+use crate::core::state_machine::Rules;
+use crate::core::storage::flusher::{self, Job};
+use crate::core::storage::store::{self, Header, Listed, Opened};
+use crate::sim::cluster::disk::Disk;
 
 /// A complete store, or the image in which a member in memory keeps a copy.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

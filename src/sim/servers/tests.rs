@@ -4,9 +4,9 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use super::{Action, Call, Cluster, Release, Settings, Worker};
-use crate::host::{MembershipError, Reply, Shipped, Ticket, Timeouts};
-use crate::machine::ReferenceEngine;
-use crate::raft::NodeId;
+use crate::core::host::{MembershipError, Reply, Shipped, Ticket, Timeouts};
+use crate::core::machine::ReferenceEngine;
+use crate::core::raft::NodeId;
 
 const LEADER: NodeId = NodeId(1);
 const FOLLOWER: NodeId = NodeId(2);
@@ -137,8 +137,14 @@ fn two_members_that_both_leave_do_not_pass_leadership_back_and_forth() {
 
 #[test]
 fn the_checker_remembers_a_write_that_outlasts_a_recovery_phase() {
-    let mut checker = super::checker::Checker::<crate::state_machine::Shipped>::default();
-    checker.begin(1, FOLLOWER, &crate::host::Request::Propose("".into()), Timeouts::default().patience, None);
+    let mut checker = super::checker::Checker::<crate::core::state_machine::Shipped>::default();
+    checker.begin(
+        1,
+        FOLLOWER,
+        &crate::core::host::Request::Propose("".into()),
+        Timeouts::default().patience,
+        None,
+    );
     checker.trim();
     assert_eq!(checker.cancel(1), Ok(()));
 }
@@ -187,7 +193,7 @@ fn a_few_seeds_replace_voters_and_evict_learners() {
 #[test]
 fn a_member_forgets_removed_peers_and_admits_new_ones() {
     let mut cluster = started(1);
-    for id in (2..).map(NodeId).take(crate::host::admission::PEERS_MAX + 2) {
+    for id in (2..).map(NodeId).take(crate::core::host::admission::PEERS_MAX + 2) {
         let heartbeat = Action::Elapse(LEADER, Timeouts::default().heartbeat);
         for action in [Action::Call(LEADER, 2 * id.0, Call::AddLearner), Action::Start(id, id.0), heartbeat] {
             cluster.perform(action);

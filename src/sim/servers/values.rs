@@ -1,4 +1,4 @@
-//! One store with its [values](crate::checkpoint::values) apart, beside a reference in memory. The engine model
+//! One store with its [values](crate::core::checkpoint::values) apart, beside a reference in memory. The engine model
 //! enumerates its steps.
 //!
 //! It runs the shipped apply loop, state machine, overlay and conversion. A value of two bytes is large.
@@ -10,17 +10,17 @@ use alloc::vec::Vec;
 use alloc::{format, vec};
 
 use super::engine::{Content, Engine, Flush, IN_MEMORY, content, meta};
-use crate::apply::{ApplyLoop, Executor, Flushable, Wait};
-use crate::checkpoint::values::{Space, Spaces, Values, value_key};
-use crate::checkpoint::{FlushId, Rules};
-use crate::codec::kv::ApplyError;
-use crate::codec::to_bytes;
-use crate::host::metadata::Roster;
-use crate::host::{ApplyWork, Input};
-use crate::kv::{self, Delete, KeyRange, LeaseId, Members, Put, View};
-use crate::machine::{Command, Level, Op, ReferenceEngine, Sizes, Table, Tables, Txn, members_digest};
-use crate::raft::{Bytes, Configuration, Entry, EntryId, Payload, SnapshotMeta, Term};
-use crate::state_machine::{Response, Shipped, StateMachine};
+use crate::core::apply::{ApplyLoop, Executor, Flushable, Wait};
+use crate::core::checkpoint::values::{Space, Spaces, Values, value_key};
+use crate::core::checkpoint::{FlushId, Rules};
+use crate::core::codec::kv::ApplyError;
+use crate::core::codec::to_bytes;
+use crate::core::host::metadata::Roster;
+use crate::core::host::{ApplyWork, Input};
+use crate::core::kv::{self, Delete, KeyRange, LeaseId, Members, Put, View};
+use crate::core::machine::{Command, Level, Op, ReferenceEngine, Sizes, Table, Tables, Txn, members_digest};
+use crate::core::raft::{Bytes, Configuration, Entry, EntryId, Payload, SnapshotMeta, Term};
+use crate::core::state_machine::{Response, Shipped, StateMachine};
 
 /// A flush is never due by its size, and a step of a conversion takes one row.
 const FLUSH_BYTES: u64 = 1000;

@@ -1,5 +1,5 @@
 //! Fails each disk operation of redb in turn: in flushes, in a whole server, and in conversions. The sweep of a rewrite is
-//! in `src/node/storage/engine/writer.rs`.
+//! in `src/server/node/storage/engine/writer.rs`.
 
 use dkv::apply::Flushable;
 use dkv::cluster::random::Random;

@@ -1,4 +1,4 @@
-//! No answer comes from a state that is behind the permissions. The tests take their methods from `src/proto`, so they
+//! No answer comes from a state that is behind the permissions. The tests take their methods from `src/server/proto`, so they
 //! cover a new method, or fail until they do.
 
 mod behind;
@@ -9,7 +9,7 @@ use crate::kit::connection::Connection;
 
 /// The paths of all gRPC methods.
 fn methods() -> Vec<&'static str> {
-    let strings = include_str!("../../../src/proto/generated/method.rs").split('"').skip(1).step_by(2);
+    let strings = include_str!("../../../src/server/proto/generated/method.rs").split('"').skip(1).step_by(2);
     strings.filter(|path| !path.ends_with('/')).collect()
 }
 

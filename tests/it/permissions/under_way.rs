@@ -37,8 +37,8 @@ struct Grouping {
 
 /// The methods with a stream of replies, and those that wait for their turn.
 fn lasting_methods() -> Vec<&'static str> {
-    let files =
-        fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("src/proto")).expect("the folder exists");
+    let files = fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("src/server/proto"))
+        .expect("the folder exists");
     let paths = files.flatten().map(|file| file.path());
     let protos = paths.filter(|path| path.extension().is_some_and(|extension| extension == "proto"));
     let text: String = protos.map(|path| fs::read_to_string(path).expect("the file is text")).collect();

@@ -49,13 +49,21 @@ pub(super) fn graph(sources: &[(String, String)]) -> Graph {
     graph
 }
 
-/// The names that follow `crate::` in a file. Re-exports count here, and are not followed.
-pub(super) fn top_level_names(text: &str) -> BTreeSet<&str> {
+/// The two names that follow `crate::` in the paths of a file. Re-exports count here, and are not followed.
+pub(super) fn named_modules(text: &str) -> BTreeSet<(&str, &str)> {
     let mut krate = Crate::default();
     krate.read_module("", Vec::new(), &tokens(text));
     let modules = krate.modules.values();
     let paths = modules.flat_map(|module| module.imported.iter().map(|(_, path)| path).chain(&module.used));
-    paths.filter_map(|path| path.strip_prefix(&["crate"])?.first().copied()).collect()
+    let mut named = BTreeSet::new();
+    for path in paths {
+        match path[..] {
+            ["crate", folder, module, ..] => named.insert((folder, module)),
+            ["crate", folder] => named.insert((folder, "")),
+            _ => continue,
+        };
+    }
+    named
 }
 
 /// The largest sets of files in which each file depends on all others, directly or not.

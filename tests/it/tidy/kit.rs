@@ -1,5 +1,7 @@
 //! Checks that the integration tests share code only through `tests/it/kit`.
 
+use std::collections::BTreeSet;
+
 use super::{files, imports, part_of};
 
 /// The kit itself, the tests that are frozen with their releases, and the checks that quote such code.
@@ -7,8 +9,9 @@ const EXEMPT: &[&str] = &["kit", "release", "tidy"];
 
 /// What a file of tests takes from other places than the kit.
 fn borrowings(text: &str) -> Vec<String> {
-    let modules = imports::top_level_names(text).into_iter().filter(|module| *module != "kit");
-    let mut found = Vec::from_iter(modules.map(|module| format!("uses crate::{module}")));
+    let mut modules = BTreeSet::from_iter(imports::named_modules(text).into_iter().map(|(top, _)| top));
+    modules.remove("kit");
+    let mut found = Vec::from_iter(modules.iter().map(|module| format!("uses crate::{module}")));
     if text.contains("CARGO_BIN_EXE_dkv") {
         found.push("names the binary".to_owned());
     }

@@ -8,13 +8,27 @@ mod processes;
 mod sleeps;
 mod statements;
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
 use self::imports::Graph;
 
-/// The modules of the crate that each module may use, besides `random`. The core depends on no higher layer.
+/// The folders of `src`, each with the others that it may use.
+const FOLDERS: &[(&str, &str)] = &[
+    ("core", ""),
+    ("sim", "core"),
+    ("server", "core"),
+    ("cli", "core server"),
+    ("lab", "core sim server cli"),
+];
+
+/// The files of `cli` that may use `lab`: the list of all commands, and `dkv up`, which can delay and cut links.
+const USERS_OF_LAB: &[&str] = &["src/cli/commands/mod.rs", "src/cli/commands/up.rs", "src/cli/up/"];
+
+/// The modules of `core`, `sim` and `server` that a module may use, besides `random`. The other modules of `sim` have
+/// the row `sim`. The core depends on no higher layer.
 const ARROWS: &[(&str, &str)] = &[
     ("random", ""),
     ("handoff", "host"),
@@ -34,35 +48,36 @@ const ARROWS: &[(&str, &str)] = &[
     ("checkpoint", "raft kv machine"),
     ("host", "raft kv codec machine state_machine checkpoint replica"),
     ("apply", "raft kv codec machine state_machine host"),
-    ("policy", "raft kv codec machine state_machine shard auth takeover checkpoint replica host"),
+    ("storage", "raft kv codec machine state_machine shard auth takeover checkpoint replica host"),
+    ("requests", "raft kv codec machine state_machine shard auth takeover replica host"),
     ("cluster", "raft kv codec replica"),
     (
         "sim",
-        "raft kv codec machine state_machine shard geo auth checkpoint replica host apply policy cluster",
+        "raft kv codec machine state_machine shard geo auth checkpoint replica host apply storage requests cluster",
     ),
     ("recording", "raft kv codec replica cluster"),
     (
         "node",
-        "raft kv codec machine state_machine shard geo auth takeover checkpoint replica host apply policy handoff tls proto threads",
+        "raft kv codec machine state_machine shard geo auth takeover checkpoint replica host apply storage requests handoff tls proto threads",
     ),
     (
         "api",
-        "raft kv codec machine state_machine shard geo auth takeover replica policy node handoff tls proto client threads",
+        "raft kv codec machine state_machine shard geo auth takeover replica storage requests node handoff tls proto client threads",
     ),
     ("client", "kv tls proto"),
-    ("embed", "raft kv machine shard replica policy node api proto client tls threads"),
+    ("embed", "raft kv machine shard replica storage requests node api proto client tls threads"),
     (
-        "tools",
-        "embed raft kv codec machine checkpoint replica host cluster sim node api tls proto client shard geo auth",
+        "lab",
+        "embed raft kv codec machine checkpoint replica host cluster sim recording node api tls proto client shard geo auth",
     ),
     (
         "cli",
-        "embed raft kv codec machine state_machine checkpoint replica cluster sim recording node api tls proto client tools shard geo auth takeover threads",
+        "embed raft kv codec machine state_machine checkpoint replica host node api tls proto client shard geo auth takeover threads",
     ),
 ];
 
 /// The folders whose parts form layers. The header of each `mod.rs` has the table of them, with the top layer first.
-const LAYERED: &[&str] = &["src/node/", "src/api/"];
+const LAYERED: &[&str] = &["src/server/node/", "src/server/api/"];
 
 /// How many files may depend on each other in a circle.
 const CIRCLE_FILES_MAX: usize = 6;
@@ -79,23 +94,11 @@ const FORWARDERS: &[&str] = &[
     "Newcomer",
 ];
 
-/// The code that may use clocks, files, sockets and threads.
-const SHELL: &[&str] = &[
-    "src/cli/",
-    "src/client/",
-    "src/embed/",
-    "src/tools/",
-    "src/node/",
-    "src/api/",
-    "src/tls/",
-    "src/threads.rs",
-    "src/build.rs",
-    "src/main.rs",
-    "src/lib.rs",
-];
+/// The code that may use no clocks, files, sockets and threads. `handoff` has those from `SHARED_MEMORY` alone.
+const PURE: &[&str] = &["src/core", "src/sim", "src/server/handoff"];
 
-/// The only file of the core that names locks, threads, loom and shuttle.
-const SHARED_MEMORY: &str = "src/handoff/sync.rs";
+/// The only file of `handoff` that names locks, threads, loom and shuttle.
+const SHARED_MEMORY: &str = "src/server/handoff/sync.rs";
 
 /// A file longer than this holds more than one thing.
 const LINES_MAX: usize = 600;
@@ -136,13 +139,40 @@ fn files(folders: &[&str], extension: &str) -> Vec<(String, String)> {
     named.collect()
 }
 
-/// The modules of the crate that a file of `module` names where it may not. Tests within a module may
-/// look anywhere.
-fn forbidden_uses<'a>(module: &str, text: &'a str) -> Vec<&'a str> {
-    let row = ARROWS.iter().find(|(name, _)| *name == module);
-    let (_, allowed) = row.unwrap_or_else(|| panic!("{module} has no row in ARROWS"));
-    let allowed: Vec<_> = allowed.split_whitespace().chain([module, "random"]).collect();
-    imports::top_level_names(text).into_iter().filter(|name| !allowed.contains(name)).collect()
+/// The row of `ARROWS` for a module of a folder.
+fn row_name<'a>(folder: &'a str, module: &'a str) -> &'a str {
+    match (folder, module) {
+        ("core" | "server", _) | ("sim", "cluster" | "recording") => module,
+        _ => folder,
+    }
+}
+
+/// The words of a row in `FOLDERS` or `ARROWS`, and the row's own name.
+fn allowed(table: &[(&'static str, &'static str)], name: &str) -> Vec<&'static str> {
+    let row = table.iter().find(|(row, _)| *row == name);
+    let (own, others) = row.unwrap_or_else(|| panic!("{name} has no row in the table"));
+    others.split_whitespace().chain([*own]).collect()
+}
+
+/// The modules of the crate that a file names where it may not. A path that does not begin with one of the five
+/// folders is for other crates, so no file may name it. Tests within a module may look anywhere.
+fn forbidden_uses(file: &str, text: &str) -> Vec<String> {
+    let folder = part_of(file, "src/").expect("the file is in src");
+    let module = part_of(file, &format!("src/{folder}/")).expect("the file is in a folder");
+    let mut folders = allowed(FOLDERS, folder);
+    if USERS_OF_LAB.iter().any(|user| file.starts_with(user)) {
+        folders.push("lab");
+    }
+    let mut modules = allowed(ARROWS, row_name(folder, module));
+    modules.extend(["random", "cli", "lab"]);
+
+    let mut forbidden = Vec::new();
+    for (used_folder, used_module) in imports::named_modules(text) {
+        if !folders.contains(&used_folder) || !modules.contains(&row_name(used_folder, used_module)) {
+            forbidden.push(format!("{used_folder}::{used_module}"));
+        }
+    }
+    forbidden
 }
 
 /// The first component of a file's path below `folder`, without an extension.
@@ -162,14 +192,24 @@ fn library(folder: &str) -> Vec<(String, String)> {
 static DEPENDENCIES: LazyLock<Graph> = LazyLock::new(|| imports::graph(&library("src")));
 
 #[test]
+fn the_source_has_five_folders() {
+    let sources = files(&["src"], "rs");
+    let found = BTreeSet::from_iter(sources.iter().filter_map(|(name, _)| part_of(name, "src/")));
+    let folders = FOLDERS.iter().map(|(folder, _)| *folder);
+    assert_eq!(found, folders.chain(["build", "lib", "main"]).collect());
+}
+
+#[test]
 fn modules_only_use_what_lies_below_them() {
     let mut violations = Vec::new();
     for (name, text) in files(&["src"], "rs") {
-        let module = part_of(&name, "src/").expect("the file is in src");
+        // These only assemble the crate and its folders.
+        let is_list =
+            name.matches('/').count() == 1 || ["src/core/mod.rs", "src/server/mod.rs"].contains(&&*name);
         // A released path may forward to a higher layer. No other file may use it.
-        if !["lib", "main", "build"].contains(&module) && !name.ends_with("/compat.rs") {
+        if !is_list && !name.ends_with("/compat.rs") {
             violations.extend(
-                forbidden_uses(module, &text).iter().map(|used| format!("{name} must not use {used}")),
+                forbidden_uses(&name, &text).iter().map(|used| format!("{name} must not use {used}")),
             );
         }
     }
@@ -249,17 +289,17 @@ fn dkv_calls_no_released_forwarder() {
 #[test]
 fn durations_are_parsed_in_one_place() {
     for (name, text) in library("src") {
-        assert_eq!(text.contains("humantime::parse_duration"), name == "src/node/durations.rs", "{name}");
+        assert_eq!(
+            text.contains("humantime::parse_duration"),
+            name == "src/server/node/durations.rs",
+            "{name}"
+        );
     }
 }
 
 #[test]
 fn the_core_reaches_for_nothing_impure() {
-    for (name, text) in files(&["src"], "rs")
-        .iter()
-        .filter(|(name, _)| !SHELL.iter().any(|shell| name.starts_with(shell)))
-        .filter(|(name, _)| name != SHARED_MEMORY)
-    {
+    for (name, text) in files(PURE, "rs").iter().filter(|(name, _)| name != SHARED_MEMORY) {
         let shipped = text.split("#[cfg(test)]").next().unwrap_or_default();
         for word in ["std::", "HashMap", "HashSet", "Instant", "SystemTime", "dyn ", "unsafe "] {
             let used = shipped
@@ -292,7 +332,9 @@ fn files_are_short_enough_to_read() {
 #[test]
 fn names_say_what_they_hold() {
     for (name, text) in files(&["src", "models", "tests"], "rs") {
-        for part in name.trim_end_matches(".rs").split('/') {
+        // The crate has one core. The tests of it have a folder of the same name.
+        let rest = ["src/core/", "tests/it/core/"].iter().find_map(|folder| name.strip_prefix(folder));
+        for part in rest.unwrap_or(&name).trim_end_matches(".rs").split('/') {
             assert!(!BANNED_NAMES.contains(&part), "{name}: {part:?} says nothing");
         }
         if name == "tests/it/tidy/mod.rs" {
@@ -396,7 +438,7 @@ fn documents_link_to_what_exists() {
 
 #[test]
 fn every_rule_has_its_source() {
-    let text = fs::read_to_string(root().join("src/raft/rules.rs")).expect("the rules are there");
+    let text = fs::read_to_string(root().join("src/core/raft/rules.rs")).expect("the rules are there");
     let body = text.split("pub trait Rules").nth(1).expect("the trait is there");
     let mut comment = String::new();
     for line in body.lines().map(str::trim) {
@@ -445,21 +487,23 @@ fn the_digest_of_the_models_names_every_pure_module() {
     for item in read("src/lib.rs").split(";\n").filter(|item| !item.contains("#[cfg(feature = ")) {
         let last_line = item.lines().last().unwrap_or_default();
         if let Some(module) = last_line.trim_start_matches("pub ").strip_prefix("mod ") {
-            let is_folder = root().join("src").join(module).is_dir();
-            pure.push(if is_folder { format!("src/{module}") } else { format!("src/{module}.rs") });
+            pure.push(format!("src/{module}"));
         }
     }
     pure.sort();
     let script = read("src/build.rs").replace("= &[", "= [");
-    assert_eq!(listed(&script, "PURE_MODULES: &[&str]"), pure);
+    assert_eq!(listed(&script, "PURE_SOURCES: &[&str]"), pure);
 }
 
 #[test]
 fn the_checks_can_fail() {
-    assert_eq!(forbidden_uses("node", "use crate::{raft::Node, recording};"), ["recording"]);
-    assert_eq!(forbidden_uses("raft", "use crate::kv::Store;"), ["kv"]);
-    assert_eq!(forbidden_uses("kv", "use crate::raft::EntryId;"), Vec::<String>::new());
-    assert_eq!(forbidden_uses("raft", "// crate::kv:: in a comment"), Vec::<String>::new());
+    let node = "src/server/node/mod.rs";
+    assert_eq!(forbidden_uses(node, "use crate::{core::raft::Node, sim::recording};"), ["sim::recording"]);
+    assert_eq!(forbidden_uses(node, "use crate::raft::Node;"), ["raft::Node"]);
+    assert_eq!(forbidden_uses("src/core/raft/log.rs", "use crate::core::kv::Store;"), ["core::kv"]);
+    assert_eq!(forbidden_uses("src/cli/log.rs", "use crate::lab::bench;"), ["lab::bench"]);
+    assert!(forbidden_uses("src/core/kv/mod.rs", "use crate::core::raft::EntryId;").is_empty());
+    assert!(forbidden_uses("src/core/raft/log.rs", "// crate::core::kv:: in a comment").is_empty());
     assert_eq!(listed("a = [\"x\", \"y\"]\nb = [\"z\"]", "b"), ["z"]);
     assert_eq!(listed("a = []", "b"), Vec::<String>::new());
     assert_eq!(

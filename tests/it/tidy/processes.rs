@@ -7,13 +7,13 @@ pub(super) const TESTS: &[&str] = &["tests/it", "models/tests", "proofs/tests", 
 
 /// The code that runs in a member.
 const MEMBER: &[&str] = &[
-    "src/api/",
+    "src/server/api/",
     "src/cli/log.rs",
-    "src/cli/serve/",
+    "src/cli/commands/serve/",
     "src/cli/service.rs",
-    "src/embed/",
-    "src/node/",
-    "src/tls/",
+    "src/server/embed/",
+    "src/server/node/",
+    "src/server/tls/",
 ];
 
 /// The lines that create a `process::Command` for anything but cargo, a program that it has built, or the test itself.
@@ -57,7 +57,7 @@ fn a_member_starts_only_supervised_threads() {
     for (name, text) in library("src") {
         if MEMBER.iter().any(|prefix| name.starts_with(prefix)) {
             let lines = unsupervised_threads(&text);
-            assert!(lines.is_empty(), "{name} must use src/threads.rs: {lines:#?}");
+            assert!(lines.is_empty(), "{name} must use src/server/threads.rs: {lines:#?}");
         }
     }
 }

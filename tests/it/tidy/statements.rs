@@ -10,10 +10,11 @@ use syn::{BinOp, Block, Expr, ExprAssign, ExprBinary, FnArg, Local, Macro, Pat, 
 use super::files;
 
 /// Generated code, and the programs that were written against a release and must stay as they are.
-const EXEMPT: &[&str] = &["src/proto/generated/", "tests/it/release/", "tests/fixtures/"];
+const EXEMPT: &[&str] = &["src/server/proto/generated/", "tests/it/release/", "tests/fixtures/"];
 
 /// The tuples in released signatures, each as its file and the start of its line.
-const RELEASED_SIGNATURES: &[(&str, &str)] = &[("src/codec/recording/format.rs", "(limits, snapshots):")];
+const RELEASED_SIGNATURES: &[(&str, &str)] =
+    &[("src/core/codec/recording/format.rs", "(limits, snapshots):")];
 
 const PACKED_LET: &str = "give each binding its own `let`";
 const PACKED_ASSIGNMENT: &str = "give each assignment its own statement";

@@ -55,7 +55,7 @@ fn checkers() -> Vec<Checker> {
     let [seeds, presets] = if env::var_os("DKV_LONG_TESTS").is_some() { [2000, 50] } else { [800, 20] };
     all.extend(simulation(
         "sim-servers",
-        "host apply state_machine machine policy",
+        "host apply state_machine machine storage requests",
         seeds,
         50,
         simulate_servers,
@@ -105,7 +105,7 @@ fn exhaustive_test(check: &'static policy::Check) -> Checker {
         Ok(count) => ("count", format!("{count} cases are not the pinned count")),
         Err(violation) => ("violated", violation),
     };
-    Checker { name: format!("policy:{}", check.name), modules: "policy", run: Box::new(run) }
+    Checker { name: format!("policy:{}", check.name), modules: "storage requests", run: Box::new(run) }
 }
 
 fn outcome(Report { verdict, distinct_states, transitions, .. }: Report) -> Outcome {

@@ -90,6 +90,14 @@ fn print_missed(source: &Source, missed: &[usize]) {
     }
 }
 
+/// The row of the report that counts a module. One floor was measured over the lines of `storage` and `requests`.
+fn row_of(module: &str) -> &str {
+    match module {
+        "storage" | "requests" => "storage+requests",
+        other => other,
+    }
+}
+
 /// Prints the report, and returns whether every module reaches its floor.
 pub(crate) fn report(lcov: &Path, should_pin: bool) -> Result<bool> {
     let mut files = parse(&source::read(lcov)?)?;
@@ -101,7 +109,7 @@ pub(crate) fn report(lcov: &Path, should_pin: bool) -> Result<bool> {
         let mut missed = Vec::new();
         for (line, has_run) in files.remove(&fs::canonicalize(&source.path)?).unwrap_or_default() {
             let counts = !left_out.lines.contains(&line);
-            for row in [source.module, "total"] {
+            for row in [row_of(source.module), "total"] {
                 let [counted, all] = tallies.entry(row).or_default();
                 all.add(has_run);
                 if counts {
@@ -113,23 +121,26 @@ pub(crate) fn report(lcov: &Path, should_pin: bool) -> Result<bool> {
         print_missed(&source, &missed);
     }
     let tallies = |row| tallies.get(row).copied().unwrap_or_default();
-    let rows = || MODULES.into_iter().chain(["total"]);
+    let mut rows = MODULES.map(row_of).to_vec();
+    rows.dedup();
+    rows.push("total");
     if should_pin {
-        let floors: String = rows().map(|row| format!("{row} {:.1}\n", tallies(row)[0].percent())).collect();
+        let floors: String =
+            rows.iter().map(|&row| format!("{row} {:.1}\n", tallies(row)[0].percent())).collect();
         let head = "# The least line coverage in percent. `tests/reach/coverage --pin` writes this file.";
         fs::write(FLOORS, format!("{head}\n{floors}"))?;
     }
     let floors = source::read(Path::new(FLOORS))?;
     let mut holds = true;
-    println!("\n{:>66}", "nothing left out");
-    println!("module             ran  lines      %  floor       ran  lines      %");
-    for row in rows() {
+    println!("\n{:>67}", "nothing left out");
+    println!("module              ran  lines      %  floor       ran  lines      %");
+    for row in rows {
         let floor = floors.lines().find_map(|line| line.strip_prefix(row)?.trim().parse::<f64>().ok());
         let floor = floor.ok_or_else(|| format!("{FLOORS} has no floor for {row}"))?;
         let [counted, all] = tallies(row);
         let is_below = counted.percent() < floor;
         println!(
-            "{row:<15} {counted} {floor:>6.1}    {all}{}",
+            "{row:<16} {counted} {floor:>6.1}    {all}{}",
             if is_below { "  BELOW THE FLOOR" } else { "" }
         );
         holds &= !is_below;

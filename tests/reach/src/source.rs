@@ -7,9 +7,20 @@ use syn::{Attribute, Item, ItemImpl};
 
 use crate::Result;
 
-/// The measured folders of `src`.
-pub(crate) const MODULES: [&str; 10] =
-    ["host", "machine", "checkpoint", "shard", "geo", "auth", "takeover", "apply", "state_machine", "policy"];
+/// The measured folders of `src/core`.
+pub(crate) const MODULES: [&str; 11] = [
+    "host",
+    "machine",
+    "checkpoint",
+    "shard",
+    "geo",
+    "auth",
+    "takeover",
+    "apply",
+    "state_machine",
+    "storage",
+    "requests",
+];
 
 pub(crate) struct Source {
     pub(crate) module: &'static str,
@@ -23,7 +34,7 @@ pub(crate) struct Source {
 pub(crate) fn read_all(root: &Path) -> Result<Vec<Source>> {
     let mut sources = Vec::new();
     for module in MODULES {
-        let mut pending = vec![format!("src/{module}")];
+        let mut pending = vec![format!("src/core/{module}")];
         while let Some(stem) = pending.pop() {
             let is_file = root.join(format!("{stem}.rs")).exists();
             let path = if is_file { format!("{stem}.rs") } else { format!("{stem}/mod.rs") };

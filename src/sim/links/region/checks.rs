@@ -8,12 +8,12 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use crate::geo::{self, Batch, Change, Conflict, Phase, Refusal, Reply, Space, State};
-use crate::kv::{Key, KeyRange, Revision};
-use crate::machine::{ChangeId, Row, Table, Tables, changes};
-use crate::raft::Bytes;
+use crate::core::geo::{self, Batch, Change, Conflict, Phase, Refusal, Reply, Space, State};
+use crate::core::kv::{Key, KeyRange, Revision};
+use crate::core::machine::{ChangeId, Row, Table, Tables, changes};
+use crate::core::raft::Bytes;
+use crate::core::state_machine::{Command, Envelope};
 use crate::sim::isolation::Anomaly;
-use crate::state_machine::{Command, Envelope};
 
 pub(super) const IN_MEMORY: &str = "an engine in memory does not fail";
 

@@ -6,20 +6,22 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use super::Cluster;
-use crate::apply::Flushable;
-use crate::cluster::disk::FaithfulDisk;
-use crate::codec::to_bytes;
-use crate::host::admission::{Admission, Answer, Claim, Identity, Incarnation, LogPosition, Record, Refusal};
-use crate::host::{Input, Packet, Rules};
-use crate::kv::{Command, Op};
-use crate::raft::{Bytes, Durable, NodeId, RequestId};
-use crate::replica::Forward;
+use crate::core::apply::Flushable;
+use crate::core::codec::to_bytes;
+use crate::core::host::admission::{
+    Admission, Answer, Claim, Identity, Incarnation, LogPosition, Record, Refusal,
+};
+use crate::core::host::{Input, Packet, Rules};
+use crate::core::kv::{Command, Op};
+use crate::core::raft::{Bytes, Durable, NodeId, RequestId};
+use crate::core::replica::Forward;
+use crate::core::state_machine;
+use crate::sim::cluster::disk::FaithfulDisk;
 use crate::sim::servers::checker::Checker;
 use crate::sim::servers::properties::{Property, Violation};
 use crate::sim::servers::server::{Directory, Process, Server};
 use crate::sim::servers::start::Start;
 use crate::sim::servers::{Action, Engine, Release, Settings, Situation};
-use crate::state_machine;
 
 impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
     /// Starts the initial members. `engine` is empty, and `seed` gives each member its random number.

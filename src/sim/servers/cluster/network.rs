@@ -5,15 +5,15 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use super::{Body, Cluster, Message};
-use crate::apply::Flushable;
-use crate::cluster::links::Link;
-use crate::host::admission::LogPosition;
-use crate::host::lanes::{Lane, content_bytes};
-use crate::host::{Input, Packet, Request, Rules, Ticket};
-use crate::raft::NodeId;
+use crate::core::apply::Flushable;
+use crate::core::host::admission::LogPosition;
+use crate::core::host::lanes::{Lane, content_bytes};
+use crate::core::host::{Input, Packet, Request, Rules, Ticket};
+use crate::core::raft::NodeId;
+use crate::core::state_machine;
+use crate::sim::cluster::links::Link;
 use crate::sim::servers::copier::CopyMessage;
 use crate::sim::servers::properties::{Checked, Violation};
-use crate::state_machine;
 
 /// A host's ticket for a forwarded change has this bit, the sender's id, and the low bits of the sender's request id.
 const FORWARDED: Ticket = 1 << 63;

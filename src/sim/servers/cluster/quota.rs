@@ -3,17 +3,17 @@
 use core::time::Duration;
 
 use super::Cluster;
-use crate::apply::Flushable;
-use crate::host::{Request, Rules, Ticket};
-use crate::kv::View;
-use crate::machine::Tables;
-use crate::policy::quota::{Quota, Verdict};
-use crate::raft::{NodeId, Refusal};
-use crate::replica::Failure;
+use crate::core::apply::Flushable;
+use crate::core::host::{Request, Rules, Ticket};
+use crate::core::kv::View;
+use crate::core::machine::Tables;
+use crate::core::raft::{NodeId, Refusal};
+use crate::core::replica::Failure;
+use crate::core::requests::quota::{Quota, Verdict};
+use crate::core::state_machine;
 use crate::sim::servers::Situation;
 use crate::sim::servers::engine::meta;
 use crate::sim::servers::properties::Checked;
-use crate::state_machine;
 
 impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
     /// What the quota of a running member says about a put.

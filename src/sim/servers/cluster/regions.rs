@@ -5,13 +5,13 @@ use alloc::format;
 use alloc::vec::Vec;
 
 use super::Cluster;
-use crate::apply::Flushable;
-use crate::host::Rules;
-use crate::host::admission::LogPosition;
-use crate::raft::{Configuration, NodeId};
+use crate::core::apply::Flushable;
+use crate::core::host::Rules;
+use crate::core::host::admission::LogPosition;
+use crate::core::raft::{Configuration, NodeId};
+use crate::core::state_machine;
 use crate::sim::servers::properties::{Checked, Property};
 use crate::sim::servers::{Interval, Situation};
-use crate::state_machine;
 
 impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
     /// The number of a member's region, if the cluster has regions.

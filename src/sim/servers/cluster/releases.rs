@@ -4,18 +4,18 @@ use alloc::format;
 use alloc::vec::Vec;
 
 use super::{Cluster, UNCHECKED};
-use crate::apply::Flushable;
-use crate::codec::to_bytes;
-use crate::host::metadata::{advertised_level, is_newcomer};
-use crate::host::{Input, Packet, Request, Rules};
-use crate::kv::{Command, MemberNote, Op, View};
-use crate::machine::Level;
-use crate::raft::{Bytes, Configuration, Envelope, Index, Message, NodeId};
+use crate::core::apply::Flushable;
+use crate::core::codec::to_bytes;
+use crate::core::host::metadata::{advertised_level, is_newcomer};
+use crate::core::host::{Input, Packet, Request, Rules};
+use crate::core::kv::{Command, MemberNote, Op, View};
+use crate::core::machine::Level;
+use crate::core::raft::{Bytes, Configuration, Envelope, Index, Message, NodeId};
+use crate::core::state_machine;
 use crate::sim::servers::Release;
 use crate::sim::servers::commands::needs_level_2;
 use crate::sim::servers::engine::meta;
 use crate::sim::servers::properties::{Checked, Property};
-use crate::state_machine;
 
 impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
     /// The level that a running member has applied.

@@ -4,13 +4,13 @@ use alloc::collections::BTreeSet;
 use alloc::format;
 
 use super::Cluster;
-use crate::apply::Flushable;
-use crate::host::admission::LogPosition;
-use crate::host::{Input, Rules};
-use crate::raft::{Configuration, NodeId};
+use crate::core::apply::Flushable;
+use crate::core::host::admission::LogPosition;
+use crate::core::host::{Input, Rules};
+use crate::core::raft::{Configuration, NodeId};
+use crate::core::state_machine;
 use crate::sim::servers::Situation;
 use crate::sim::servers::properties::{Checked, Property, Violation};
-use crate::state_machine;
 
 /// The set with or without `id`, if that changes it.
 fn toggled(mut set: BTreeSet<NodeId>, id: NodeId, is_in: bool) -> Option<BTreeSet<NodeId>> {

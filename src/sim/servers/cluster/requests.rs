@@ -4,21 +4,21 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use super::Cluster;
-use crate::apply::Flushable;
-use crate::auth::{Caller, Summary};
-use crate::host::{Input, Outcome, Request, Rules, Ticket};
-use crate::machine::{Command, Level};
-use crate::policy::quota::Verdict;
-use crate::raft::NodeId;
-use crate::replica::Failure;
+use crate::core::apply::Flushable;
+use crate::core::auth::{Caller, Summary};
+use crate::core::host::{Input, Outcome, Request, Rules, Ticket};
+use crate::core::machine::{Command, Level};
+use crate::core::raft::NodeId;
+use crate::core::replica::Failure;
+use crate::core::requests::quota::Verdict;
+use crate::core::state_machine::{self, Proposal};
 use crate::sim::servers::accounts::root;
 use crate::sim::servers::call::Need;
 use crate::sim::servers::engine::{IN_MEMORY, meta};
 use crate::sim::servers::properties::{Checked, Violation};
 use crate::sim::servers::{Call, Situation};
-use crate::state_machine::{self, Proposal};
 
-/// A host's ticket has this bit if [`Waiters`](crate::host::turn::Waiters) has issued it.
+/// A host's ticket has this bit if [`Waiters`](crate::core::host::turn::Waiters) has issued it.
 const OF_TURN: Ticket = 1 << 61;
 
 impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {

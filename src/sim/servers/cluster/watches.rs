@@ -4,14 +4,15 @@ use alloc::format;
 use alloc::vec::Vec;
 
 use super::Cluster;
-use crate::apply::Flushable;
-use crate::auth::{Caller, permits};
-use crate::host::Rules;
-use crate::kv::{KeyRange, Revision, View};
-use crate::machine::watch::{Body, Create, Fetch, Message, Page, Rejection, Selector, StreamId};
-use crate::machine::{Event, Halt, Level, Refusal};
-use crate::raft::NodeId;
-use crate::shard::{self, Query, Reply};
+use crate::core::apply::Flushable;
+use crate::core::auth::{Caller, permits};
+use crate::core::host::Rules;
+use crate::core::kv::{KeyRange, Revision, View};
+use crate::core::machine::watch::{Body, Create, Fetch, Message, Page, Rejection, Selector, StreamId};
+use crate::core::machine::{Event, Halt, Level, Refusal};
+use crate::core::raft::NodeId;
+use crate::core::shard::{self, Query, Reply};
+use crate::core::state_machine::{self, need_of_query};
 use crate::sim::servers::accounts::root;
 use crate::sim::servers::checker::Checker;
 use crate::sim::servers::engine::{IN_MEMORY, meta};
@@ -20,7 +21,6 @@ use crate::sim::servers::limits::check_message;
 use crate::sim::servers::properties::{Checked, Property, Violation};
 use crate::sim::servers::server::Process;
 use crate::sim::servers::{Situation, WatchClient};
-use crate::state_machine::{self, need_of_query};
 
 /// A stream's credit. Two or three messages use it up.
 const CREDIT_BYTES: usize = 400;

@@ -3,13 +3,13 @@
 use alloc::format;
 use core::time::Duration;
 
-use crate::host::{Host, Rules};
-use crate::machine::Command;
-use crate::raft::{Bytes, Configuration, Index, NodeId, Payload, Raft, Write};
+use crate::core::host::{Host, Rules};
+use crate::core::machine::Command;
+use crate::core::raft::{Bytes, Configuration, Index, NodeId, Payload, Raft, Write};
+use crate::core::state_machine;
 use crate::sim::servers::commands::level_2_command;
 use crate::sim::servers::properties::{Checked, Property};
 use crate::sim::servers::server::Process;
-use crate::state_machine;
 
 /// The entry with which a leader proposes to raise the level, if this write has one.
 pub(super) fn appended_raise<H: Rules>(host: &Host<Raft, H>, write: &Write<Bytes>) -> Option<Index> {

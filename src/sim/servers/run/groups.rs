@@ -5,9 +5,9 @@ use alloc::collections::BTreeMap;
 use super::group::Group;
 use super::plan::Plan;
 use super::report::Journal;
-use crate::apply::Flushable;
-use crate::host::Rules;
-use crate::state_machine;
+use crate::core::apply::Flushable;
+use crate::core::host::Rules;
+use crate::core::state_machine;
 
 /// The groups by their numbers. Each has its own clocks.
 pub(super) struct Groups<E, H, M: state_machine::Rules> {

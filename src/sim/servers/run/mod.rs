@@ -30,11 +30,11 @@ use self::plan::{Stream, TURNS_PER_ROUND};
 pub use self::report::Report;
 use self::shards::Shards;
 pub use self::shrink::shrink;
-use crate::apply::Flushable;
-use crate::host::Rules;
-use crate::random::Random;
+use crate::core::apply::Flushable;
+use crate::core::host::Rules;
+use crate::core::random::Random;
+use crate::core::state_machine;
 use crate::sim::isolation::Transaction;
-use crate::state_machine;
 
 /// How many rounds `dkv sim shards` and `dkv sim links` run for each seed.
 pub const PRESET_ROUNDS: u64 = 3;

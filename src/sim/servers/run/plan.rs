@@ -7,10 +7,10 @@ use core::fmt;
 use core::str::FromStr;
 use core::time::Duration;
 
-use crate::host::{Keep, Retention, Thresholds, Timeouts};
-use crate::machine::Sizes;
-use crate::raft::{Limits, NodeId};
-use crate::random::Random;
+use crate::core::host::{Keep, Retention, Thresholds, Timeouts};
+use crate::core::machine::Sizes;
+use crate::core::raft::{Limits, NodeId};
+use crate::core::random::Random;
 use crate::sim::servers::{Release, Settings};
 
 pub(super) const TIMEOUTS: Timeouts = Timeouts {

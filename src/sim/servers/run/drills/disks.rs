@@ -4,13 +4,13 @@ use alloc::vec::Vec;
 
 use super::memory::lift_limits;
 use super::{Drill, ELECTION, REQUEST_TIMEOUT, Result, SECOND};
-use crate::apply::Flushable;
-use crate::host::{Rules, SnapshotFault, Thread, Thresholds};
-use crate::raft::{Limits, NodeId, Refusal};
-use crate::replica::Failure;
+use crate::core::apply::Flushable;
+use crate::core::host::{Rules, SnapshotFault, Thread, Thresholds};
+use crate::core::raft::{Limits, NodeId, Refusal};
+use crate::core::replica::Failure;
+use crate::core::state_machine;
 use crate::sim::servers::obligations::Alert;
 use crate::sim::servers::{Action, Call, Situation, Worker};
-use crate::state_machine;
 
 impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
     /// Writes succeed exactly while the voters with space are a quorum. Reads always do.

@@ -4,12 +4,12 @@ use alloc::vec::Vec;
 
 use super::paced::{ELECTION, LARGE_BYTES, Paced, SECOND, SMALL_BYTES};
 use super::{Drill, Result};
-use crate::apply::Flushable;
-use crate::host::{Rules, Ticket};
-use crate::raft::{NodeId, Refusal};
-use crate::replica::Failure;
+use crate::core::apply::Flushable;
+use crate::core::host::{Rules, Ticket};
+use crate::core::raft::{NodeId, Refusal};
+use crate::core::replica::Failure;
+use crate::core::state_machine;
 use crate::sim::servers::{Action, Call};
-use crate::state_machine;
 
 /// What a member may have in flight on a thin link: two large writes, with their keys and wrappers.
 const FLIGHT_BYTES: u64 = 2 * (LARGE_BYTES + 100);

@@ -1,12 +1,12 @@
 //! Drills in which the leader changes. Requests must go on as soon as they can, and not only within their timeout.
 
 use super::{Drill, ELECTION, RECOVERY_HEARTBEATS_MAX, REQUEST_TIMEOUT, Result};
-use crate::apply::Flushable;
-use crate::host::Rules;
-use crate::replica::Failure;
+use crate::core::apply::Flushable;
+use crate::core::host::Rules;
+use crate::core::replica::Failure;
+use crate::core::state_machine;
 use crate::sim::servers::run::plan::TIMEOUTS;
 use crate::sim::servers::{Action, Call, Situation};
-use crate::state_machine;
 
 impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
     /// A follower repeats a read that was lost, and gives up a write that an earlier leader may have taken.

@@ -4,14 +4,14 @@ use alloc::format;
 use alloc::vec;
 
 use super::{Drill, ELECTION, RECOVERY_HEARTBEATS_MAX, Result, SECOND, beats_in};
-use crate::apply::Flushable;
-use crate::auth::Caller;
-use crate::host::{Reply, Rules, Ticket};
-use crate::machine::{Command, TICK};
-use crate::raft::NodeId;
+use crate::core::apply::Flushable;
+use crate::core::auth::Caller;
+use crate::core::host::{Reply, Rules, Ticket};
+use crate::core::machine::{Command, TICK};
+use crate::core::raft::NodeId;
+use crate::core::state_machine;
 use crate::sim::servers::call::lease_of;
 use crate::sim::servers::{Action, Call};
-use crate::state_machine;
 
 impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
     /// How many heartbeat intervals a lease has left.

@@ -5,13 +5,13 @@ use alloc::vec::Vec;
 use alloc::{format, vec};
 
 use super::{Drill, ELECTION, REQUEST_TIMEOUT, Result};
-use crate::apply::Flushable;
-use crate::host::MembershipError::{NotFound, NotInSync, NotLearner, TooFewStarted, UrlExists};
-use crate::host::metadata::Listed;
-use crate::host::{Reply, Rules};
-use crate::raft::NodeId;
+use crate::core::apply::Flushable;
+use crate::core::host::MembershipError::{NotFound, NotInSync, NotLearner, TooFewStarted, UrlExists};
+use crate::core::host::metadata::Listed;
+use crate::core::host::{Reply, Rules};
+use crate::core::raft::NodeId;
+use crate::core::state_machine;
 use crate::sim::servers::{Action, Call, Release, Worker};
-use crate::state_machine;
 
 /// Each row has spellings of one address.
 const ADDRESSES: [&[&str]; 5] = [

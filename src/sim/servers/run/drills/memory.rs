@@ -3,14 +3,14 @@
 use alloc::vec::Vec;
 
 use super::{Drill, Result};
-use crate::apply::Flushable;
-use crate::host::metadata::Capacity;
-use crate::host::{Reply, Retention, Rules};
-use crate::machine::{self, EntryLimits, Outcome, Tables};
-use crate::raft::{Index, NodeId, Refusal};
-use crate::replica::Failure;
+use crate::core::apply::Flushable;
+use crate::core::host::metadata::Capacity;
+use crate::core::host::{Reply, Retention, Rules};
+use crate::core::machine::{self, EntryLimits, Outcome, Tables};
+use crate::core::raft::{Index, NodeId, Refusal};
+use crate::core::replica::Failure;
+use crate::core::state_machine::{self, Response};
 use crate::sim::servers::{Call, Settings, Worker};
-use crate::state_machine::{self, Response};
 
 /// The value of each write, and an upper bound on its entry.
 const VALUE_BYTES: u64 = 1000;
@@ -35,7 +35,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
     /// The size of the commands after this entry in a member's log.
     fn log_bytes(&self, id: NodeId, after: Index) -> Result<u64> {
         let entries = self.node(id)?.log().entries().filter(|entry| entry.id.index > after);
-        Ok(entries.map(crate::host::payload_bytes).sum())
+        Ok(entries.map(crate::core::host::payload_bytes).sum())
     }
 
     pub(super) fn unapplied_bytes(&self, id: NodeId) -> Result<u64> {

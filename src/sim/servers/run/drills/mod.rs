@@ -37,13 +37,13 @@ use core::time::Duration;
 
 use super::plan::{DRAIN_STEPS_MAX, RECOVERY_HEARTBEATS_MAX, TIMEOUTS};
 use super::report::Journal;
-use crate::apply::Flushable;
-use crate::host::{Outcome, Reply, Rules, Ticket};
-use crate::machine::Level;
-use crate::raft::{Bytes, Node, NodeId, Raft};
-use crate::random::Random;
+use crate::core::apply::Flushable;
+use crate::core::host::{Outcome, Reply, Rules, Ticket};
+use crate::core::machine::Level;
+use crate::core::raft::{Bytes, Node, NodeId, Raft};
+use crate::core::random::Random;
+use crate::core::state_machine;
 use crate::sim::servers::{Action, Call, Cluster, Interval, Property, Settings, Situation, Worker};
-use crate::state_machine;
 
 /// The run's own tickets are lower.
 const FIRST_TICKET: Ticket = 1 << 40;

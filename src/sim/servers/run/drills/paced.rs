@@ -11,14 +11,14 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use super::{Drill, Result};
-use crate::apply::Flushable;
-use crate::cluster::links::Link;
-use crate::host::lanes::Lane;
-use crate::host::{Outcome, Rules, Thresholds, Ticket, Timeouts};
-use crate::raft::{Limits, NodeId, Term};
+use crate::core::apply::Flushable;
+use crate::core::host::lanes::Lane;
+use crate::core::host::{Outcome, Rules, Thresholds, Ticket, Timeouts};
+use crate::core::raft::{Limits, NodeId, Term};
+use crate::core::state_machine;
+use crate::sim::cluster::links::Link;
 use crate::sim::servers::run::plan::DRAIN_STEPS_MAX;
 use crate::sim::servers::{Action, Call, Interval, Settings, Worker};
-use crate::state_machine;
 
 const TICK: Duration = Duration::from_millis(50);
 

@@ -4,16 +4,16 @@ use alloc::vec::Vec;
 
 use super::memory::lift_limits;
 use super::{Drill, ELECTION, Result, SECOND};
-use crate::apply::Flushable;
-use crate::host::metadata::Capacity;
-use crate::host::{Keep, Retention, Rules};
-use crate::machine::EntryLimits;
-use crate::raft::{NodeId, Refusal};
-use crate::replica::Failure;
+use crate::core::apply::Flushable;
+use crate::core::host::metadata::Capacity;
+use crate::core::host::{Keep, Retention, Rules};
+use crate::core::machine::EntryLimits;
+use crate::core::raft::{NodeId, Refusal};
+use crate::core::replica::Failure;
+use crate::core::state_machine;
 use crate::sim::servers::engine::IN_MEMORY;
 use crate::sim::servers::run::plan::QUOTA_BYTES;
 use crate::sim::servers::{Action, Call, Situation};
-use crate::state_machine;
 
 impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
     /// Restarts all members without history, and with this retention.

@@ -2,11 +2,11 @@
 
 use super::paced::{ELECTION, Paced, SECOND};
 use super::{Drill, Result};
-use crate::apply::Flushable;
-use crate::host::{Rules, Thread};
+use crate::core::apply::Flushable;
+use crate::core::host::{Rules, Thread};
+use crate::core::state_machine;
 use crate::sim::servers::obligations::Alert;
 use crate::sim::servers::{Action, Call};
-use crate::state_machine;
 
 /// The usual times of a sync: below the election timeout, above it, and above the limit of a stall.
 const SYNCS: [u64; 4] = [SECOND / 2, 6 * SECOND / 5, 23 * SECOND / 10, 3 * SECOND];

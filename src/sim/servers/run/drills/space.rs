@@ -5,16 +5,16 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use super::{Drill, ELECTION, REQUEST_TIMEOUT, Result, SECOND, beats_in};
-use crate::apply::Flushable;
-use crate::host::{Keep, Reply, Retention, Rules, SnapshotFault, Thresholds};
-use crate::kv::{Revision, View};
-use crate::machine::{Level, Tables, Usage};
-use crate::raft::{NodeId, Refusal};
-use crate::replica::Failure;
+use crate::core::apply::Flushable;
+use crate::core::host::{Keep, Reply, Retention, Rules, SnapshotFault, Thresholds};
+use crate::core::kv::{Revision, View};
+use crate::core::machine::{Level, Tables, Usage};
+use crate::core::raft::{NodeId, Refusal};
+use crate::core::replica::Failure;
+use crate::core::state_machine;
 use crate::sim::servers::engine::meta;
 use crate::sim::servers::obligations::Alert;
 use crate::sim::servers::{Action, Call, Worker};
-use crate::state_machine;
 
 impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
     fn is_on_disk(&self, id: NodeId) -> bool {

@@ -5,14 +5,14 @@ use core::time::Duration;
 
 use super::memory::lift_limits;
 use super::{Drill, ELECTION, REQUEST_TIMEOUT, Result, SECOND, beats_in};
-use crate::apply::Flushable;
-use crate::host::lanes::Lane;
-use crate::host::{Keep, Reply, Retention, Rules};
-use crate::machine::Level;
-use crate::raft::NodeId;
-use crate::replica::Failure;
+use crate::core::apply::Flushable;
+use crate::core::host::lanes::Lane;
+use crate::core::host::{Keep, Reply, Retention, Rules};
+use crate::core::machine::Level;
+use crate::core::raft::NodeId;
+use crate::core::replica::Failure;
+use crate::core::state_machine;
 use crate::sim::servers::{Action, Call, Release, Situation, Worker};
-use crate::state_machine;
 
 impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
     /// A cluster without clients writes nothing, and only exchanges heartbeats.

@@ -4,13 +4,13 @@
 use alloc::vec::Vec;
 
 use super::{Drill, Result};
-use crate::apply::Flushable;
-use crate::host::{Retention, Rules};
-use crate::kv::{KeyRange, Revision, View};
-use crate::machine::watch::{Body, Create, Watchers};
+use crate::core::apply::Flushable;
+use crate::core::host::{Retention, Rules};
+use crate::core::kv::{KeyRange, Revision, View};
+use crate::core::machine::watch::{Body, Create, Watchers};
+use crate::core::state_machine;
 use crate::sim::servers::Call;
 use crate::sim::servers::engine::IN_MEMORY;
-use crate::state_machine;
 
 const STREAMS: u64 = 3;
 const WRITES: usize = 6;

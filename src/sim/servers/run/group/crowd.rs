@@ -5,16 +5,16 @@ use alloc::format;
 use alloc::vec::Vec;
 
 use super::Group;
-use crate::apply::Flushable;
-use crate::host::Rules;
-use crate::kv::{KeyRange, Revision, View};
-use crate::machine::watch::{Body, Create, Watchers};
-use crate::machine::{Event, Sizes};
-use crate::raft::NodeId;
+use crate::core::apply::Flushable;
+use crate::core::host::Rules;
+use crate::core::kv::{KeyRange, Revision, View};
+use crate::core::machine::watch::{Body, Create, Watchers};
+use crate::core::machine::{Event, Sizes};
+use crate::core::raft::NodeId;
+use crate::core::state_machine;
 use crate::sim::servers::engine::{IN_MEMORY, meta};
 use crate::sim::servers::events::{Events, OPTIONS, live_keys, selected, selector};
 use crate::sim::servers::{Call, Property};
-use crate::state_machine;
 
 const WATCHERS: u64 = 48;
 const STREAMS: u64 = 4;

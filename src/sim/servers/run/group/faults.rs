@@ -3,15 +3,14 @@
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use super::Group;
-use super::OPEN_REQUESTS_MAX;
-use crate::apply::Flushable;
-use crate::cluster::links::Link;
-use crate::host::Rules;
-use crate::raft::NodeId;
+use super::{Group, OPEN_REQUESTS_MAX};
+use crate::core::apply::Flushable;
+use crate::core::host::Rules;
+use crate::core::raft::NodeId;
+use crate::core::state_machine;
+use crate::sim::cluster::links::Link;
 use crate::sim::servers::run::plan::Feature;
 use crate::sim::servers::{Action, Call, Situation, Worker};
-use crate::state_machine;
 
 /// The most members that are added in one run.
 const ADDED_MAX: u64 = 4;

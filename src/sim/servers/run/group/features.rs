@@ -5,15 +5,15 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use super::{Group, OPEN_REQUESTS_MAX};
-use crate::apply::Flushable;
-use crate::host::Rules;
-use crate::kv::{LeaseId, Revision, View};
-use crate::machine::{Level, TICK};
-use crate::raft::NodeId;
+use crate::core::apply::Flushable;
+use crate::core::host::Rules;
+use crate::core::kv::{LeaseId, Revision, View};
+use crate::core::machine::{Level, TICK};
+use crate::core::raft::NodeId;
+use crate::core::state_machine;
 use crate::sim::servers::engine::meta;
 use crate::sim::servers::run::plan::{Feature, TIMEOUTS};
 use crate::sim::servers::{Action, Call, Property, Release, Situation};
-use crate::state_machine;
 
 /// The step in which long times pass. It is short enough for a leader to stay.
 const STRIDE: Duration = Duration::from_millis(300);

@@ -6,18 +6,18 @@ use core::hash::Hasher;
 use core::time::Duration;
 
 use super::Group;
-use crate::apply::Flushable;
-use crate::codec::crc32c;
-use crate::host::Rules;
-use crate::host::integrity::{Check, Checks, Schedule, Verdict};
-use crate::kv::{Batch, Change, Engine as _, KeyRange, Revision, View};
-use crate::raft::NodeId;
-use crate::shard::{served_slots, slot_of};
+use crate::core::apply::Flushable;
+use crate::core::codec::crc32c;
+use crate::core::host::Rules;
+use crate::core::host::integrity::{Check, Checks, Schedule, Verdict};
+use crate::core::kv::{Batch, Change, Engine as _, KeyRange, Revision, View};
+use crate::core::raft::NodeId;
+use crate::core::shard::{served_slots, slot_of};
+use crate::core::state_machine;
+use crate::core::state_machine::sample::{Answer, Evidence, Point, Sample};
 use crate::sim::servers::engine::{IN_MEMORY, meta};
 use crate::sim::servers::run::plan::Feature;
 use crate::sim::servers::{Engine, Property, Situation};
-use crate::state_machine;
-use crate::state_machine::sample::{Answer, Evidence, Point, Sample};
 
 /// Stands for the server's hash function, which needs `std`.
 #[derive(Default)]

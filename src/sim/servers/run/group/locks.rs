@@ -5,18 +5,18 @@ use alloc::format;
 use alloc::vec::Vec;
 
 use super::{Answer, Group, Home};
-use crate::apply::Flushable;
-use crate::host::{Rules, Ticket};
-use crate::kv::{KeyRange, KeyValue, LeaseId, Put, Range, Revision, View};
-use crate::machine::lock::{self, Candidate, Next, Observation, Observer};
-use crate::machine::watch::{Body, Create, Watchers};
-use crate::machine::{Command, Event as KeyEvent, Lease, Level, Outcome, Response, Tables, read_at};
-use crate::raft::NodeId;
+use crate::core::apply::Flushable;
+use crate::core::host::{Rules, Ticket};
+use crate::core::kv::{KeyRange, KeyValue, LeaseId, Put, Range, Revision, View};
+use crate::core::machine::lock::{self, Candidate, Next, Observation, Observer};
+use crate::core::machine::watch::{Body, Create, Watchers};
+use crate::core::machine::{Command, Event as KeyEvent, Lease, Level, Outcome, Response, Tables, read_at};
+use crate::core::raft::NodeId;
+use crate::core::state_machine;
 use crate::sim::servers::accounts::root;
 use crate::sim::servers::call::lease_of;
 use crate::sim::servers::engine::{IN_MEMORY, meta};
 use crate::sim::servers::{Call, Property, Situation};
-use crate::state_machine;
 
 const NAME: &[u8] = b"lock";
 const CLIENTS: usize = 3;

@@ -31,17 +31,17 @@ pub(super) use self::requests::{Answer, Home};
 use self::transactions::Transaction;
 use super::plan::{Feature, Features, Plan, QUOTA_BYTES, Stream, mix};
 use super::report::Journal;
-use crate::apply::Flushable;
-use crate::host::{Reply, Rules, Ticket};
-use crate::kv::View;
-use crate::machine::Level;
-use crate::raft::{Bytes, Entry, Index, NodeId, Payload};
-use crate::random::Random;
+use crate::core::apply::Flushable;
+use crate::core::host::{Reply, Rules, Ticket};
+use crate::core::kv::View;
+use crate::core::machine::Level;
+use crate::core::raft::{Bytes, Entry, Index, NodeId, Payload};
+use crate::core::random::Random;
+use crate::core::state_machine;
 use crate::sim::servers::commands::{kind, read_command};
 use crate::sim::servers::engine::meta;
 use crate::sim::servers::events::OPTIONS;
 use crate::sim::servers::{Action, Call, Cluster, Property, Situation, WatchClient, Worker};
-use crate::state_machine;
 
 /// The most requests that wait at once, beside those between groups.
 const OPEN_REQUESTS_MAX: usize = 12;

@@ -4,14 +4,14 @@ use alloc::format;
 use alloc::vec::Vec;
 
 use super::{Group, OPEN_REQUESTS_MAX};
-use crate::apply::Flushable;
-use crate::host::Rules;
-use crate::machine::{Command, Level, LimitChange, Mode, Principal, Quota, QuotaState, RateLimit};
-use crate::random::Random;
+use crate::core::apply::Flushable;
+use crate::core::host::Rules;
+use crate::core::machine::{Command, Level, LimitChange, Mode, Principal, Quota, QuotaState, RateLimit};
+use crate::core::random::Random;
+use crate::core::state_machine;
 use crate::sim::servers::accounts::root;
 use crate::sim::servers::engine::IN_MEMORY;
 use crate::sim::servers::{Call, Property};
-use crate::state_machine;
 
 /// These cover all keys, one of the transactions, one of the leases, and those of the links.
 const PREFIXES: [&str; 6] = ["", "", "", "1", "3", "/"];

@@ -5,14 +5,13 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use super::Group;
-use crate::apply::Flushable;
-use crate::host::CLOCK_DRIFT_PERCENT;
-use crate::host::Rules;
-use crate::raft::NodeId;
-use crate::raft::progress::Flow;
+use crate::core::apply::Flushable;
+use crate::core::host::{CLOCK_DRIFT_PERCENT, Rules};
+use crate::core::raft::NodeId;
+use crate::core::raft::progress::Flow;
+use crate::core::state_machine;
 use crate::sim::servers::run::plan::{DRAIN_STEPS_MAX, Feature, RECOVERY_HEARTBEATS_MAX, TIMEOUTS};
 use crate::sim::servers::{Action, Call, Situation, Worker};
-use crate::state_machine;
 
 /// For how many heartbeat intervals a cluster must be quiescent. After two election timeouts no stale timer is left.
 const QUIET_HEARTBEATS: u64 = 9;

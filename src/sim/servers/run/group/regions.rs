@@ -6,12 +6,12 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use super::Group;
-use crate::apply::Flushable;
-use crate::host::{CLOCK_DRIFT_PERCENT, Rules};
-use crate::raft::NodeId;
+use crate::core::apply::Flushable;
+use crate::core::host::{CLOCK_DRIFT_PERCENT, Rules};
+use crate::core::raft::NodeId;
+use crate::core::state_machine;
 use crate::sim::servers::run::plan::{Feature, REGIONS_MAX, TIMEOUTS};
 use crate::sim::servers::{Action, Call, Interval, Situation};
-use crate::state_machine;
 
 /// The values of `read-lease`, in milliseconds. The last two outlast an election.
 const READ_LEASES: [u32; 4] = [0, 300, 1000, 1500];

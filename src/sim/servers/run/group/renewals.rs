@@ -6,19 +6,19 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use super::{Group, Home};
-use crate::apply::Flushable;
-use crate::auth::Caller;
-use crate::host::renewals::{BATCH_LEASES, Next, Renewal, RenewalError, Renewed};
-use crate::host::{Rules, Ticket};
-use crate::kv::LeaseId;
-use crate::machine::Lease;
-use crate::raft::NodeId;
-use crate::replica::Failure;
+use crate::core::apply::Flushable;
+use crate::core::auth::Caller;
+use crate::core::host::renewals::{BATCH_LEASES, Next, Renewal, RenewalError, Renewed};
+use crate::core::host::{Rules, Ticket};
+use crate::core::kv::LeaseId;
+use crate::core::machine::Lease;
+use crate::core::raft::NodeId;
+use crate::core::replica::Failure;
+use crate::core::state_machine;
 use crate::sim::servers::call::lease_of;
 use crate::sim::servers::engine::IN_MEMORY;
 use crate::sim::servers::run::plan::{TIMEOUTS, tiny};
 use crate::sim::servers::{Property, Situation};
-use crate::state_machine;
 
 /// The most groups that wait for an entry.
 const WAITING_MAX: usize = 6;

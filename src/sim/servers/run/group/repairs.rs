@@ -4,12 +4,12 @@ use alloc::format;
 use alloc::vec::Vec;
 
 use super::Group;
-use crate::apply::Flushable;
-use crate::host::Rules;
-use crate::raft::{Configuration, NodeId};
+use crate::core::apply::Flushable;
+use crate::core::host::Rules;
+use crate::core::raft::{Configuration, NodeId};
+use crate::core::state_machine;
 use crate::sim::servers::run::plan::{REGIONS_MAX, TIMEOUTS};
 use crate::sim::servers::{Action, Call, Situation};
-use crate::state_machine;
 
 /// The values of `dead-after`, in milliseconds. The first is shorter than an election timeout.
 const DEAD_AFTER: [u64; 2] = [300, 1000];

@@ -4,15 +4,15 @@ use alloc::vec::Vec;
 use core::fmt::Debug;
 
 use super::Group;
-use crate::apply::Flushable;
-use crate::auth::Caller;
-use crate::host::{Outcome, Reply, Rules, Ticket};
-use crate::machine::{self, Command};
-use crate::raft::{EntryId, NodeId, Refusal};
-use crate::random::Random;
-use crate::replica::Failure;
+use crate::core::apply::Flushable;
+use crate::core::auth::Caller;
+use crate::core::host::{Outcome, Reply, Rules, Ticket};
+use crate::core::machine::{self, Command};
+use crate::core::raft::{EntryId, NodeId, Refusal};
+use crate::core::random::Random;
+use crate::core::replica::Failure;
+use crate::core::state_machine::{self, Proposal, Response};
 use crate::sim::servers::{Action, Call, Engine};
-use crate::state_machine::{self, Proposal, Response};
 
 /// The request did not reach a running member.
 const NOT_RUNNING: Failure = Failure::Refused(Refusal::NotLeader { hint: None });

@@ -3,13 +3,13 @@
 use alloc::vec::Vec;
 
 use super::Group;
-use crate::apply::Flushable;
-use crate::host::Rules;
-use crate::machine::Tables;
-use crate::raft::NodeId;
+use crate::core::apply::Flushable;
+use crate::core::host::Rules;
+use crate::core::machine::Tables;
+use crate::core::raft::NodeId;
+use crate::core::state_machine;
 use crate::sim::servers::run::plan::{Feature, QUOTA_BYTES, redraw_flags};
 use crate::sim::servers::{Call, Situation};
-use crate::state_machine;
 
 impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
     /// Restarts a member with other flags. The others keep theirs until they restart too.

@@ -5,24 +5,24 @@ use alloc::{format, vec};
 use core::ops::RangeInclusive;
 
 use super::{Answer, Group, Home};
-use crate::apply::Flushable;
-use crate::host::{Rules, Ticket};
-use crate::kv::{
+use crate::core::apply::Flushable;
+use crate::core::host::{Rules, Ticket};
+use crate::core::kv::{
     self, ClientId, Compare, Delete, KeyRange, LeaseId, Put, Range, Relation, Revision, SessionTag, Target,
     View,
 };
-use crate::machine::lowering::{ATTEMPTS_MAX, Lowering, Next};
-use crate::machine::{
+use crate::core::machine::lowering::{ATTEMPTS_MAX, Lowering, Next};
+use crate::core::machine::{
     Command, Halt, Level, Op, Outcome, ReferenceEngine, Refusal, Response, Txn, evaluate_txn,
 };
-use crate::raft::{Bytes, Index, NodeId};
-use crate::random::Random;
+use crate::core::raft::{Bytes, Index, NodeId};
+use crate::core::random::Random;
+use crate::core::state_machine::{self, StateMachine};
 use crate::sim::servers::accounts::root;
 use crate::sim::servers::call::lease_of;
 use crate::sim::servers::engine::IN_MEMORY;
 use crate::sim::servers::run::plan::{Feature, tiny};
 use crate::sim::servers::{Call, Engine, Property, Situation};
-use crate::state_machine::{self, StateMachine};
 
 /// A transaction at level 1 that waits for a read or a proposal.
 #[derive(Clone)]

@@ -4,19 +4,19 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::{Group, OPEN_REQUESTS_MAX};
-use crate::apply::Flushable;
-use crate::auth::{Access, Caller, Change, Command, Permission, ROOT, Secret, Summary};
-use crate::host::Rules;
-use crate::kv::View;
-use crate::machine::Level;
-use crate::raft::NodeId;
-use crate::random::Random;
+use crate::core::apply::Flushable;
+use crate::core::auth::{Access, Caller, Change, Command, Permission, ROOT, Secret, Summary};
+use crate::core::host::Rules;
+use crate::core::kv::View;
+use crate::core::machine::Level;
+use crate::core::raft::NodeId;
+use crate::core::random::Random;
+use crate::core::state_machine;
 use crate::sim::servers::accounts::root;
 use crate::sim::servers::call::Need;
 use crate::sim::servers::engine::IN_MEMORY;
 use crate::sim::servers::run::plan::Feature;
 use crate::sim::servers::{Call, WatchClient};
-use crate::state_machine;
 
 const USERS: [&str; 2] = ["ann", "bob"];
 const ROLES: [&str; 2] = ["reader", "writer"];

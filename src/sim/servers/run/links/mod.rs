@@ -1,6 +1,6 @@
 //! What happens between three linked clusters.
 //!
-//! Each leader runs the shipped [`Puller`](crate::geo::puller::Puller) against any member of the other clusters, so
+//! Each leader runs the shipped [`Puller`](crate::core::geo::puller::Puller) against any member of the other clusters, so
 //! both ends may be stale. Links are cut, batches arrive late and twice, and clocks jump. In every third run an
 //! operator also ends links and adds them again, and starts whole clusters from old copies of their directories. A
 //! [`Region`] follows the committed log of each cluster, and checks every entry. After each recovery no cluster has
@@ -19,19 +19,19 @@ use self::pulling::Pulling;
 use super::groups::Groups;
 use super::plan::{Feature, Stream, mix, tiny};
 use super::report::Journal;
-use crate::apply::Flushable;
-use crate::auth::Caller;
-use crate::geo::puller::RoundLimits;
-use crate::geo::{self, Batch, Command, Peer, Reply, State};
-use crate::host::{Rules, Ticket};
-use crate::kv::{self, Delete, KeyRange, Put};
-use crate::machine::{self, Level, Op, Txn};
-use crate::random::Random;
+use crate::core::apply::Flushable;
+use crate::core::auth::Caller;
+use crate::core::geo::puller::RoundLimits;
+use crate::core::geo::{self, Batch, Command, Peer, Reply, State};
+use crate::core::host::{Rules, Ticket};
+use crate::core::kv::{self, Delete, KeyRange, Put};
+use crate::core::machine::{self, Level, Op, Txn};
+use crate::core::random::Random;
+use crate::core::state_machine;
 use crate::sim::isolation::Anomaly;
 use crate::sim::links::{PREFIX, Region, Writes, check_convergence, unlink};
 use crate::sim::servers::engine::IN_MEMORY;
 use crate::sim::servers::{Property, Situation};
-use crate::state_machine;
 
 const REGIONS: u16 = 3;
 const KEYS: u64 = 6;

@@ -6,16 +6,16 @@
 use core::mem;
 
 use super::Links;
-use crate::apply::Flushable;
-use crate::auth::Caller;
-use crate::geo::{Command, Reply};
-use crate::host::Rules;
-use crate::machine::Level;
+use crate::core::apply::Flushable;
+use crate::core::auth::Caller;
+use crate::core::geo::{Command, Reply};
+use crate::core::host::Rules;
+use crate::core::machine::Level;
+use crate::core::state_machine::{self, Proposal};
 use crate::sim::links::PREFIX;
 use crate::sim::servers::Situation;
 use crate::sim::servers::run::group::Answer;
 use crate::sim::servers::run::groups::Groups;
-use crate::state_machine::{self, Proposal};
 
 impl Links {
     /// Copies all directories of the cluster `at` while it runs.

@@ -7,19 +7,19 @@ use core::fmt::Debug;
 use core::time::Duration;
 
 use super::{LateBatch, Links, REGIONS};
-use crate::apply::Flushable;
-use crate::auth::Caller;
-use crate::codec::to_bytes;
-use crate::geo::puller::{Backoff, Conditions, Hold, Next, Puller};
-use crate::geo::{self, Batch, CLOCK_AHEAD_MAX, Command, Pull, Refusal, State};
-use crate::host::{Rules, Ticket};
-use crate::machine::Tables;
+use crate::core::apply::Flushable;
+use crate::core::auth::Caller;
+use crate::core::codec::to_bytes;
+use crate::core::geo::puller::{Backoff, Conditions, Hold, Next, Puller};
+use crate::core::geo::{self, Batch, CLOCK_AHEAD_MAX, Command, Pull, Refusal, State};
+use crate::core::host::{Rules, Ticket};
+use crate::core::machine::Tables;
+use crate::core::state_machine::{self, Proposal};
 use crate::sim::links::PREFIX;
 use crate::sim::servers::engine::IN_MEMORY;
 use crate::sim::servers::run::group::{Answer, Group, Home};
 use crate::sim::servers::run::groups::Groups;
 use crate::sim::servers::{Property, Situation};
-use crate::state_machine::{self, Proposal};
 
 /// How many URLs a link has. They lead to the source's members in turn.
 const URLS: usize = 5;

@@ -3,15 +3,15 @@
 use alloc::format;
 
 use super::Shards;
-use crate::apply::Flushable;
-use crate::host;
-use crate::machine::ReferenceEngine;
-use crate::raft::{Entry, EntryId, Payload};
-use crate::shard::{Call, Command, Request, Rules, open_transactions, served_slots, slot_of};
+use crate::core::apply::Flushable;
+use crate::core::host;
+use crate::core::machine::ReferenceEngine;
+use crate::core::raft::{Entry, EntryId, Payload};
+use crate::core::shard::{Call, Command, Request, Rules, open_transactions, served_slots, slot_of};
+use crate::core::state_machine::{self, StateMachine};
 use crate::sim::servers::Property;
 use crate::sim::servers::events::live_keys;
 use crate::sim::servers::run::groups::Groups;
-use crate::state_machine::{self, StateMachine};
 
 impl<R: Rules> Shards<R> {
     /// Keeps a command that must have no effect once the cluster is quiescent. The others begin something new.

@@ -24,24 +24,23 @@ use self::tasks::{Envelope, Event, Task, Work};
 use super::groups::Groups;
 use super::plan::{Plan, Stream, mix};
 use super::report::Journal;
-use crate::apply::Flushable;
-use crate::auth::Caller;
-use crate::host;
-use crate::kv::{KeyRange, View};
-use crate::raft::NodeId;
-use crate::random::Random;
-use crate::shard::control::{Config, Control, Input};
-use crate::shard::{
+use crate::core::apply::Flushable;
+use crate::core::auth::Caller;
+use crate::core::kv::{KeyRange, View};
+use crate::core::raft::NodeId;
+use crate::core::random::Random;
+use crate::core::shard::control::{Config, Control, Input};
+use crate::core::shard::{
     Change, Command, Coordinator, GroupId, Job, Map, Rules, open_transactions, read_map, served_slots,
     slot_of,
 };
+use crate::core::{host, state_machine};
 use crate::sim::control::walk;
 use crate::sim::isolation::Transaction;
 use crate::sim::isolation::workload::{Counts, Observation, Operation, Workload};
 use crate::sim::servers::accounts::root;
 use crate::sim::servers::engine::IN_MEMORY;
 use crate::sim::servers::{Property, Situation};
-use crate::state_machine;
 
 /// The time between groups that one turn takes.
 const TICK_MS: u64 = 2;

@@ -7,19 +7,20 @@ use core::time::Duration;
 
 use super::tasks::{Work, change};
 use super::{CONTROLLER, MAINTENANCE_MS, MEMBERS, Shards};
-use crate::apply::Flushable;
-use crate::auth::{self, Accounts, Summary};
-use crate::host;
-use crate::kv::View;
-use crate::shard::admin::Survey;
-use crate::shard::control::{
+use crate::core::apply::Flushable;
+use crate::core::auth::{self, Accounts, Summary};
+use crate::core::kv::View;
+use crate::core::shard::admin::Survey;
+use crate::core::shard::control::{
     self, Control, Effect, Input, Member, Observation, ReplicaStatus, Share, StoreStatus,
 };
-use crate::shard::{Call, Change, Command, GroupId, Job, Map, Move, Request, Rules, SLOTS, Slots, read_map};
+use crate::core::shard::{
+    Call, Change, Command, GroupId, Job, Map, Move, Request, Rules, SLOTS, Slots, read_map,
+};
+use crate::core::{host, state_machine};
 use crate::sim::servers::Situation;
 use crate::sim::servers::engine::IN_MEMORY;
 use crate::sim::servers::run::groups::Groups;
-use crate::state_machine;
 
 /// The most data groups that the operator wants.
 const GROUPS_MAX: usize = 4;

@@ -5,21 +5,21 @@ use alloc::vec::Vec;
 
 use super::Shards;
 use super::tasks::Envelope;
-use crate::apply::Flushable;
-use crate::auth::{self, Caller};
-use crate::host::{self, Ticket};
-use crate::kv::View;
-use crate::machine::{Refusal, Tables};
-use crate::policy::routing::{self, Condition, Handling, NO_LEADER, Route};
-use crate::raft::{EntryId, NodeId};
-use crate::replica::Failure;
-use crate::shard::{self, Command, Query, Reply, Request, Rules};
+use crate::core::apply::Flushable;
+use crate::core::auth::{self, Caller};
+use crate::core::host::{self, Ticket};
+use crate::core::kv::View;
+use crate::core::machine::{Refusal, Tables};
+use crate::core::raft::{EntryId, NodeId};
+use crate::core::replica::Failure;
+use crate::core::requests::routing::{self, Condition, Handling, NO_LEADER, Route};
+use crate::core::shard::{self, Command, Query, Reply, Request, Rules};
+use crate::core::state_machine::{self, Proposal};
 use crate::sim::permissions::check_decision;
 use crate::sim::servers::engine::IN_MEMORY;
 use crate::sim::servers::run::group::{Answer, Group};
 use crate::sim::servers::run::groups::Groups;
 use crate::sim::servers::{Engine, Property, Situation};
-use crate::state_machine::{self, Proposal};
 
 /// A member that holds no replica of a data group.
 const OUTSIDER: NodeId = NodeId(0);

@@ -7,10 +7,10 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use super::{Shards, TICK_MS};
-use crate::auth::Caller;
-use crate::machine::OpOutcome;
-use crate::replica::Failure;
-use crate::shard::{
+use crate::core::auth::Caller;
+use crate::core::machine::OpOutcome;
+use crate::core::replica::Failure;
+use crate::core::shard::{
     Answer, Call, Change, Command, Coordinator, GroupId, Job, Map, Next, Pause, Procedure, Reply, Request,
     Rules, Step, TxnError, control,
 };

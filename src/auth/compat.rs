@@ -1,3 +1,0 @@
-//! Released items that dkv itself does not use.
-
-pub use crate::state_machine::compat::auth_apply_entry as apply_entry;

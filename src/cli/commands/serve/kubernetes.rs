@@ -1,0 +1,113 @@
+//! Reads the scale of a StatefulSet from Kubernetes' API server. dkv makes no other call there.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use std::{env, fs, io};
+
+use http::{Request, StatusCode, header};
+use http_body_util::{BodyExt, Limited};
+use hyper::client::conn::http1::handshake;
+use hyper_util::rt::TokioIo;
+use serde::Deserialize;
+use tokio::net::TcpStream;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::rustls::{ClientConfig, RootCertStore};
+
+use crate::server::tls;
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
+
+/// The subresource `scale`.
+#[derive(Clone, Copy, Debug, Deserialize)]
+pub(super) struct Scale {
+    /// The pods that the operator wants.
+    pub(super) spec: Count,
+    /// The pods that exist, including those that terminate.
+    pub(super) status: Count,
+}
+
+#[derive(Clone, Copy, Debug, Deserialize)]
+pub(super) struct Count {
+    /// Kubernetes omits a zero.
+    #[serde(default)]
+    pub(super) replicas: usize,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ScaleError {
+    /// The StatefulSet or the permission is gone, as after an uninstall.
+    #[error("the API server answered {0}: the pod's service account must be able to get statefulsets/scale")]
+    Denied(StatusCode),
+    #[error(transparent)]
+    Unavailable(#[from] io::Error),
+}
+
+pub(super) struct ApiServer {
+    address: String,
+    /// The directory of the service account. Kubernetes renews its files, so each call reads them.
+    account: PathBuf,
+}
+
+impl ApiServer {
+    /// The server that Kubernetes names in the environment of every pod.
+    pub(super) fn of_pod(account: &Path) -> Option<ApiServer> {
+        let host = env::var("KUBERNETES_SERVICE_HOST").ok()?;
+        let port = env::var("KUBERNETES_SERVICE_PORT").ok()?;
+        let address = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
+        Some(ApiServer { address, account: account.to_owned() })
+    }
+
+    pub(super) async fn scale(&self, set: &str) -> Result<Scale, ScaleError> {
+        let namespace = self.read("namespace")?;
+        let path = format!("/apis/apps/v1/namespaces/{namespace}/statefulsets/{set}/scale");
+        let response =
+            timeout(REQUEST_TIMEOUT, self.get(&path)).await.unwrap_or_else(|late| Err(late.into()));
+        let (status, body) =
+            response.map_err(|error| io::Error::other(format!("{}: {error}", self.address)))?;
+        match status.as_u16() {
+            200 => Ok(serde_json::from_slice(&body).map_err(io::Error::other)?),
+            401 | 403 | 404 => Err(ScaleError::Denied(status)),
+            _ => Err(io::Error::other(format!("the API server answered {status}")).into()),
+        }
+    }
+
+    fn read(&self, name: &str) -> io::Result<String> {
+        let path = self.account.join(name);
+        match fs::read_to_string(&path) {
+            Ok(text) => Ok(text.trim().to_owned()),
+            Err(error) => Err(io::Error::other(format!("{}: {error}", path.display()))),
+        }
+    }
+
+    fn connector(&self) -> io::Result<TlsConnector> {
+        let authorities = tls::certificates(&self.account.join("ca.crt")).map_err(io::Error::other)?;
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(authorities);
+        let builder = ClientConfig::builder_with_provider(Arc::new(tls::suites::provider()));
+        let builder = builder.with_safe_default_protocol_versions().map_err(io::Error::other)?;
+        Ok(Arc::new(builder.with_root_certificates(roots).with_no_client_auth()).into())
+    }
+
+    async fn get(&self, path: &str) -> io::Result<(StatusCode, Vec<u8>)> {
+        let request = Request::get(path)
+            .header(header::HOST, &self.address)
+            .header(header::AUTHORIZATION, format!("Bearer {}", self.read("token")?))
+            .body(String::new())
+            .map_err(io::Error::other)?;
+
+        let host = tls::host(&self.address).ok_or(io::ErrorKind::InvalidInput)?;
+        let socket = TcpStream::connect(&self.address).await?;
+        let stream = self.connector()?.connect(host, socket).await?;
+        let (mut sender, connection) = handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
+        // The connection ends with this function.
+        let _connection = JoinSet::from_iter([connection]);
+
+        let (head, body) = sender.send_request(request).await.map_err(io::Error::other)?.into_parts();
+        let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await.map_err(io::Error::other)?;
+        Ok((head.status, body.to_bytes().into()))
+    }
+}

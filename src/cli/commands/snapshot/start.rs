@@ -1,0 +1,23 @@
+//! Tells the operator how to start a member whose directory was restored or recovered.
+
+use std::path::Path;
+
+use crate::cli::output::escape::shell_word;
+
+/// The instructions for a member. The directory holds the cluster's id and the peer addresses, but no certificate.
+/// So a whole command, which ends with `flags`, is only known for a member without TLS.
+pub(in crate::cli) fn instructions(name: &str, directory: &Path, flags: &str, uses_tls: bool) -> String {
+    let name = shell_word(name);
+    let directory = shell_word(directory.display());
+    let usual = format!(
+        "Start this member as usual, with its service, configuration file or flags. They must give it the name {name} \
+         and the data directory {directory}, and may keep the old token."
+    );
+    if uses_tls {
+        return format!("{usual} It needs its certificates, because its peer address uses TLS.\n");
+    }
+    format!(
+        "{usual}\nIf it has no settings yet, this serves clients on 127.0.0.1:2379, without TLS:\n  \
+         dkv serve --name {name} --data-dir {directory}{flags}\n"
+    )
+}

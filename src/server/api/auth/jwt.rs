@@ -1,0 +1,270 @@
+//! The keys of `--auth-token jwt,…`, and the signed form of a JSON Web Token (RFC 7515).
+//!
+//! The configured algorithm alone decides how a token is verified. ring does the cryptography, as it does for TLS. The JWT
+//! libraries would each bring a second implementation of it.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::Duration;
+use std::{fmt, io};
+
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use ring::hmac;
+use ring::rand::SystemRandom;
+use ring::signature::{
+    self, EcdsaKeyPair, EcdsaSigningAlgorithm, Ed25519KeyPair, KeyPair, RsaEncoding, RsaKeyPair,
+    UnparsedPublicKey, VerificationAlgorithm,
+};
+use serde_json::{Value, json};
+use tokio_rustls::rustls::pki_types::PrivateKeyDer;
+use tokio_rustls::rustls::pki_types::pem::PemObject;
+use x509_parser::der_parser::asn1_rs::{Any, BitString, FromDer};
+use x509_parser::pem::Pem;
+use x509_parser::x509::SubjectPublicKeyInfo;
+
+use crate::server::node::durations::parse_duration;
+use crate::server::tls::{read_file, read_pem};
+
+const METHODS: &str = "HS256, HS384, HS512, RS256, RS384, RS512, PS256, PS384, PS512, ES256, ES384 or EdDSA";
+
+/// The lifetime of a token without the option `ttl`, as in etcd.
+const DEFAULT_TTL: Duration = Duration::from_secs(300);
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum JwtError {
+    #[error("expected `simple`, or `jwt,sign-method=METHOD,priv-key=FILE`")]
+    Kind,
+    #[error("unknown or repeated option {0:?}: the options are sign-method=, priv-key=, pub-key= and ttl=")]
+    Option(String),
+    #[error("sign-method must be {METHODS}")]
+    Method,
+    #[error("ttl must be a duration of at least 1s, such as 5m")]
+    Ttl,
+    #[error("priv-key must name the file of the signing key")]
+    NoKey,
+    #[error("{0}: {1}")]
+    Read(String, io::Error),
+    #[error("{0} is empty")]
+    Empty(String),
+    #[error(
+        "{0} has no unencrypted private key in PEM for this sign-method; an RSA key needs 2048, 3072 or 4096 bits"
+    )]
+    PrivateKey(String),
+    #[error("{0} has no public key or certificate in PEM for this sign-method")]
+    PublicKey(String),
+    #[error("pub-key does not belong to priv-key")]
+    Mismatch,
+}
+
+/// How an algorithm with a key pair signs.
+#[derive(Clone, Copy)]
+enum Scheme {
+    Rsa(&'static dyn RsaEncoding),
+    Ecdsa(&'static EcdsaSigningAlgorithm),
+    Ed25519,
+}
+
+enum PrivateKey {
+    Rsa(RsaKeyPair, &'static dyn RsaEncoding),
+    Ecdsa(EcdsaKeyPair),
+    Ed25519(Ed25519KeyPair),
+}
+
+enum Keys {
+    Shared(hmac::Key),
+    /// A member without the private key only verifies.
+    Pair(UnparsedPublicKey<Vec<u8>>, Option<Box<PrivateKey>>),
+}
+
+/// An algorithm, its keys, and the lifetime of its tokens.
+pub(crate) struct Jwt {
+    method: String,
+    keys: Keys,
+    pub(super) ttl: Duration,
+}
+
+impl fmt::Debug for Jwt {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Jwt").field("method", &self.method).finish_non_exhaustive()
+    }
+}
+
+impl Jwt {
+    /// Parses the value of `--auth-token`, and reads its files. Returns `None` for `simple`.
+    pub(crate) fn parse(text: &str) -> Result<Option<Jwt>, JwtError> {
+        let mut parts = text.split(',').map(str::trim);
+        let mut options = BTreeMap::new();
+        match parts.next() {
+            Some("simple" | "") => return Ok(None),
+            Some("jwt") => {}
+            _ => return Err(JwtError::Kind),
+        }
+        for part in parts {
+            let (name, value) = part.split_once('=').unwrap_or_default();
+            if !["sign-method", "priv-key", "pub-key", "ttl"].contains(&name)
+                || options.insert(name, value).is_some()
+            {
+                return Err(JwtError::Option(part.to_owned()));
+            }
+        }
+        let option = |name: &str| options.get(name).copied().filter(|value| !value.is_empty());
+        let ttl = option("ttl").map_or(Ok(DEFAULT_TTL), parse_duration);
+        let ttl = ttl.ok().filter(|ttl| ttl.as_secs() > 0).ok_or(JwtError::Ttl)?;
+        let method = option("sign-method").ok_or(JwtError::Method)?;
+        let keys = Keys::read(method, option("priv-key"), option("pub-key"))?;
+        Ok(Some(Jwt { method: method.to_owned(), keys, ttl }))
+    }
+
+    /// The token for these claims. Returns `None` if the member has no private key.
+    pub(super) fn sign(&self, claims: &[u8]) -> Option<String> {
+        let header = json!({ "alg": self.method, "typ": "JWT" }).to_string();
+        let message = [header.as_bytes(), claims].map(|part| URL_SAFE_NO_PAD.encode(part)).join(".");
+        let signature = match &self.keys {
+            Keys::Shared(key) => hmac::sign(key, message.as_bytes()).as_ref().to_vec(),
+            Keys::Pair(_, private) => private.as_ref()?.sign(message.as_bytes())?,
+        };
+        Some(format!("{message}.{}", URL_SAFE_NO_PAD.encode(signature)))
+    }
+
+    /// The claims of a token with a valid signature.
+    pub(super) fn verify(&self, token: &[u8]) -> Option<Vec<u8>> {
+        let (message, signature) = str::from_utf8(token).ok()?.rsplit_once('.')?;
+        let signature = URL_SAFE_NO_PAD.decode(signature).ok()?;
+        match &self.keys {
+            Keys::Shared(key) => hmac::verify(key, message.as_bytes(), &signature).ok()?,
+            Keys::Pair(public, _) => public.verify(message.as_bytes(), &signature).ok()?,
+        }
+        let (header, claims) = message.split_once('.')?;
+        let header: Value = serde_json::from_slice(&URL_SAFE_NO_PAD.decode(header).ok()?).ok()?;
+        URL_SAFE_NO_PAD.decode(claims).ok().filter(|_| header["alg"] == self.method)
+    }
+}
+
+impl Keys {
+    fn read(method: &str, private: Option<&str>, public: Option<&str>) -> Result<Keys, JwtError> {
+        use Scheme::{Ecdsa, Ed25519, Rsa};
+        let (scheme, verification): (Scheme, &'static dyn VerificationAlgorithm) = match method {
+            "HS256" => return Keys::shared(hmac::HMAC_SHA256, private),
+            "HS384" => return Keys::shared(hmac::HMAC_SHA384, private),
+            "HS512" => return Keys::shared(hmac::HMAC_SHA512, private),
+            "RS256" => (Rsa(&signature::RSA_PKCS1_SHA256), &signature::RSA_PKCS1_2048_8192_SHA256),
+            "RS384" => (Rsa(&signature::RSA_PKCS1_SHA384), &signature::RSA_PKCS1_2048_8192_SHA384),
+            "RS512" => (Rsa(&signature::RSA_PKCS1_SHA512), &signature::RSA_PKCS1_2048_8192_SHA512),
+            "PS256" => (Rsa(&signature::RSA_PSS_SHA256), &signature::RSA_PSS_2048_8192_SHA256),
+            "PS384" => (Rsa(&signature::RSA_PSS_SHA384), &signature::RSA_PSS_2048_8192_SHA384),
+            "PS512" => (Rsa(&signature::RSA_PSS_SHA512), &signature::RSA_PSS_2048_8192_SHA512),
+            "ES256" => {
+                (Ecdsa(&signature::ECDSA_P256_SHA256_FIXED_SIGNING), &signature::ECDSA_P256_SHA256_FIXED)
+            }
+            "ES384" => {
+                (Ecdsa(&signature::ECDSA_P384_SHA384_FIXED_SIGNING), &signature::ECDSA_P384_SHA384_FIXED)
+            }
+            "EdDSA" => (Ed25519, &signature::ED25519),
+            _ => return Err(JwtError::Method),
+        };
+        let pem =
+            |path: &str| read_pem(Path::new(path)).map_err(|error| JwtError::Read(path.to_owned(), error));
+        let private = private
+            .map(|path| {
+                PrivateKey::parse(scheme, &pem(path)?).ok_or_else(|| JwtError::PrivateKey(path.to_owned()))
+            })
+            .transpose()?;
+        let public = public
+            .map(|path| {
+                public_key(&pem(path)?)
+                    .filter(|key| suits(method, key))
+                    .ok_or_else(|| JwtError::PublicKey(path.to_owned()))
+            })
+            .transpose()?;
+        let public = match (public, private.as_ref().map(PrivateKey::public_key)) {
+            (Some(given), Some(derived)) if given != derived => return Err(JwtError::Mismatch),
+            (given, derived) => given.or(derived).ok_or(JwtError::NoKey)?,
+        };
+        Ok(Keys::Pair(UnparsedPublicKey::new(verification, public), private.map(Box::new)))
+    }
+
+    /// As in etcd, the secret is the whole file.
+    fn shared(algorithm: hmac::Algorithm, path: Option<&str>) -> Result<Keys, JwtError> {
+        let path = path.ok_or(JwtError::NoKey)?;
+        let secret = read_file(Path::new(path)).map_err(|error| JwtError::Read(path.to_owned(), error))?;
+        if secret.trim_ascii().is_empty() {
+            return Err(JwtError::Empty(path.to_owned()));
+        }
+        Ok(Keys::Shared(hmac::Key::new(algorithm, &secret)))
+    }
+}
+
+impl PrivateKey {
+    fn parse(scheme: Scheme, pem: &str) -> Option<PrivateKey> {
+        let key = PrivateKeyDer::from_pem_slice(pem.as_bytes()).ok()?;
+        let random = SystemRandom::new();
+        let der = key.secret_der();
+        Some(match (scheme, matches!(key, PrivateKeyDer::Pkcs8(_))) {
+            (Scheme::Rsa(padding), true) => PrivateKey::Rsa(RsaKeyPair::from_pkcs8(der).ok()?, padding),
+            (Scheme::Rsa(padding), false) => PrivateKey::Rsa(RsaKeyPair::from_der(der).ok()?, padding),
+            (Scheme::Ecdsa(curve), true) => {
+                PrivateKey::Ecdsa(EcdsaKeyPair::from_pkcs8(curve, der, &random).ok()?)
+            }
+            (Scheme::Ecdsa(curve), false) => {
+                let (private, public) = split_ec_key(der)?;
+                let pair =
+                    EcdsaKeyPair::from_private_key_and_public_key(curve, private, &public.data, &random);
+                PrivateKey::Ecdsa(pair.ok()?)
+            }
+            (Scheme::Ed25519, _) => {
+                PrivateKey::Ed25519(Ed25519KeyPair::from_pkcs8_maybe_unchecked(der).ok()?)
+            }
+        })
+    }
+
+    fn public_key(&self) -> Vec<u8> {
+        match self {
+            PrivateKey::Rsa(pair, _) => pair.public_key().as_ref().to_vec(),
+            PrivateKey::Ecdsa(pair) => pair.public_key().as_ref().to_vec(),
+            PrivateKey::Ed25519(pair) => pair.public_key().as_ref().to_vec(),
+        }
+    }
+
+    fn sign(&self, message: &[u8]) -> Option<Vec<u8>> {
+        match self {
+            PrivateKey::Rsa(pair, padding) => {
+                let mut signature = vec![0; pair.public().modulus_len()];
+                pair.sign(*padding, &SystemRandom::new(), message, &mut signature).ok().map(|()| signature)
+            }
+            PrivateKey::Ecdsa(pair) => Some(pair.sign(&SystemRandom::new(), message).ok()?.as_ref().to_vec()),
+            PrivateKey::Ed25519(pair) => Some(pair.sign(message).as_ref().to_vec()),
+        }
+    }
+}
+
+/// The private and the public part of an `EC PRIVATE KEY` (RFC 5915).
+fn split_ec_key(der: &[u8]) -> Option<(&[u8], BitString<'_>)> {
+    let (_, sequence) = Any::from_der(der).ok()?;
+    let (rest, _version) = Any::from_der(sequence.data).ok()?;
+    let (rest, private) = Any::from_der(rest).ok()?;
+    let (rest, _curve) = Any::from_der(rest).ok()?;
+    let (_, public) = Any::from_der(rest).ok()?;
+    Some((private.data, BitString::from_der(public.data).ok()?.1))
+}
+
+/// Whether a public key has the size that an algorithm needs. ring looks at the key only when it verifies a token.
+fn suits(method: &str, key: &[u8]) -> bool {
+    match method {
+        "EdDSA" => key.len() == 32,
+        "ES256" => key.len() == 65,
+        "ES384" => key.len() == 97,
+        _ => key.len() > 2048 / 8,
+    }
+}
+
+/// The first public key in a PEM file.
+fn public_key(pem: &str) -> Option<Vec<u8>> {
+    Pem::iter_from_buffer(pem.as_bytes()).map_while(Result::ok).find_map(|block| match block.label.as_str() {
+        "RSA PUBLIC KEY" => Some(block.contents),
+        "PUBLIC KEY" => {
+            Some(SubjectPublicKeyInfo::from_der(&block.contents).ok()?.1.subject_public_key.data.to_vec())
+        }
+        _ => Some(block.parse_x509().ok()?.public_key().subject_public_key.data.to_vec()),
+    })
+}

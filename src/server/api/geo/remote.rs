@@ -1,0 +1,136 @@
+//! Connects to the client port of a member of another cluster.
+
+use std::error::Error;
+use std::time::Duration;
+
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+use tonic::transport::Endpoint;
+use tonic::{Code, Request, Status, Streaming};
+
+use crate::server::client::{
+    Connection, LinkAccess, LinkTlsError, Token, UserFile, UserFileError, call, call_streaming, cause,
+    is_denied,
+};
+use crate::server::proto::dkv::{Hello, PullRequest, Pulled};
+use crate::server::proto::method;
+
+/// How long the other end may be silent, while connecting or later.
+pub(super) const SILENCE_MAX: Duration = Duration::from_secs(3);
+
+/// The bytes that may be in flight on a link. They bound its throughput per round trip.
+const WINDOW_BYTES: u32 = 8 << 20;
+
+/// More than any batch.
+const MESSAGE_BYTES_MAX: usize = 16 << 20;
+
+/// How much of the other end's error message is kept.
+const MESSAGE_CHARS_MAX: usize = 240;
+
+/// Why a member of another cluster is of no use.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RemoteError {
+    #[error("https needs `dkv serve --geo-trusted-ca-file` on every member of this cluster")]
+    NoAuthority,
+    #[error(transparent)]
+    Credentials(#[from] LinkTlsError),
+    #[error(transparent)]
+    UserFile(#[from] UserFileError),
+    #[error(
+        "{0}: a link needs a user with the role root in the other cluster, from `dkv serve --geo-user-file` or \
+         --geo-cert-file on every member of this cluster"
+    )]
+    Denied(String),
+    /// A failure that may pass, or that another member may not have.
+    #[error("{0}")]
+    Connection(String),
+    #[error("no answer for {} s", SILENCE_MAX.as_secs())]
+    Silent,
+    #[error("the server cannot link clusters: it is etcd, dkv 0.1.0 or another program")]
+    Unsupported,
+    /// The reason why the other cluster refuses.
+    #[error("{0}")]
+    Refused(String),
+}
+
+impl From<Status> for RemoteError {
+    fn from(status: Status) -> RemoteError {
+        let message =
+            status.message().chars().filter(|one| !one.is_control()).take(MESSAGE_CHARS_MAX).collect();
+        match status.source() {
+            Some(source) => RemoteError::Connection(cause(source)),
+            None if is_denied(&status) => RemoteError::Denied(message),
+            None if status.code() == Code::Unimplemented => RemoteError::Unsupported,
+            None if status.code() == Code::FailedPrecondition => RemoteError::Refused(message),
+            None => RemoteError::Connection(message),
+        }
+    }
+}
+
+/// Gives up on `work` after [`SILENCE_MAX`].
+pub(super) async fn in_time<T, E: Into<RemoteError>>(
+    work: impl Future<Output = Result<T, E>>,
+) -> Result<T, RemoteError> {
+    timeout(SILENCE_MAX, work).await.map_err(|_| RemoteError::Silent)?.map_err(Into::into)
+}
+
+impl From<tonic::transport::Error> for RemoteError {
+    fn from(error: tonic::transport::Error) -> RemoteError {
+        RemoteError::Connection(cause(&error))
+    }
+}
+
+/// A connection to a member of another cluster. It keeps its own token, because each login reads the user file again.
+pub(super) struct Remote {
+    connection: Connection,
+    user: Option<UserFile>,
+    token: Token,
+}
+
+impl Remote {
+    pub(super) async fn connect(url: &str, access: &LinkAccess) -> Result<Remote, RemoteError> {
+        let mut endpoint = Endpoint::from_shared(url.to_owned())?
+            .initial_stream_window_size(WINDOW_BYTES)
+            .initial_connection_window_size(WINDOW_BYTES);
+        if url.starts_with("https://") {
+            let tls = access.tls.clone().ok_or(RemoteError::NoAuthority)?;
+            let secured = spawn_blocking(move || tls.secure(endpoint)).await;
+            endpoint = secured.map_err(|error| RemoteError::Connection(error.to_string()))??;
+        }
+        let channel = in_time(endpoint.connect()).await?;
+        let connection = Connection::from(channel).with_response_limit(MESSAGE_BYTES_MAX);
+        let mut remote = Remote { connection, user: access.user.clone(), token: Token::default() };
+        remote.log_in().await.map(|()| remote)
+    }
+
+    async fn log_in(&mut self) -> Result<(), RemoteError> {
+        let Some(user) = self.user.clone() else { return Ok(()) };
+        let read = spawn_blocking(move || user.read()).await;
+        let user = read.map_err(|error| RemoteError::Connection(error.to_string()))??;
+        self.token = in_time(self.connection.authenticate(&user)).await?;
+        Ok(())
+    }
+
+    fn with_token<T>(&self, message: T) -> Request<T> {
+        let mut request = Request::new(message);
+        self.token.add_to(request.metadata_mut());
+        request
+    }
+
+    pub(super) async fn hello(&mut self) -> Result<Hello, RemoteError> {
+        in_time(call::<(), _>(self.connection.clone(), method::geo::HELLO, self.with_token(()))).await
+    }
+
+    /// Opens a stream of batches. The token may have expired during an earlier stream.
+    pub(super) async fn pull(&mut self, request: PullRequest) -> Result<Streaming<Pulled>, RemoteError> {
+        match self.try_pull(request.clone()).await {
+            Err(RemoteError::Denied(_)) if self.user.is_some() => self.log_in().await?,
+            opened => return opened,
+        }
+        self.try_pull(request).await
+    }
+
+    async fn try_pull(&self, request: PullRequest) -> Result<Streaming<Pulled>, RemoteError> {
+        in_time(call_streaming(self.connection.clone(), method::geo::PULL, self.with_token(request))).await
+    }
+}

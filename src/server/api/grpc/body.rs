@@ -1,0 +1,66 @@
+//! The body of a request, together with what its connection contributes to the call.
+
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use http_body_util::Either;
+use http_body_util::combinators::BoxBody;
+use hyper::body::{Body, Bytes, Frame, Incoming};
+use tonic::Status;
+
+use super::budget::Share;
+use crate::core::auth::Caller;
+use crate::server::tls::ClientName;
+
+/// The client at the other end of a connection.
+#[derive(Default)]
+pub(crate) struct Remote {
+    /// `None` for a Unix socket.
+    pub(crate) address: Option<SocketAddr>,
+    pub(crate) uses_tls: bool,
+    /// The name in its certificate, if certificates name users.
+    pub(crate) certificate: Option<Arc<str>>,
+    /// The user of that name.
+    pub(crate) caller: Option<Arc<Caller>>,
+}
+
+impl Remote {
+    pub(crate) fn new(address: Option<SocketAddr>, uses_tls: bool, name: Option<ClientName>) -> Remote {
+        let certificate = name.map(|ClientName(name)| name);
+        let caller = certificate.as_ref().map(|name| Arc::new(Caller::Certificate(name.to_string())));
+        Remote { address, uses_tls, certificate, caller }
+    }
+}
+
+/// The bytes of a request: from a connection, or from the JSON gateway.
+type Frames = Either<Incoming, BoxBody<Bytes, Status>>;
+
+/// The body of a request. It carries the connection's share, because an extension would cost three allocations.
+pub(crate) struct RequestBody {
+    pub(crate) share: Arc<Share>,
+    frames: Frames,
+}
+
+impl RequestBody {
+    pub(crate) fn received(share: Arc<Share>, frames: Incoming) -> RequestBody {
+        RequestBody { share, frames: Either::Left(frames) }
+    }
+
+    pub(crate) fn transcoded(share: Arc<Share>, frames: BoxBody<Bytes, Status>) -> RequestBody {
+        RequestBody { share, frames: Either::Right(frames) }
+    }
+}
+
+impl Body for RequestBody {
+    type Data = Bytes;
+    type Error = <Frames as Body>::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
+        Pin::new(&mut self.frames).poll_frame(context)
+    }
+}

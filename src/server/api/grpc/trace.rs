@@ -1,0 +1,117 @@
+//! What the parts of one call report about it, to the metrics and to the [observers](crate::server::api::observe).
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use tonic::Status;
+
+use super::client_version::ClientVersion;
+use super::counters::{Calls, Method};
+use crate::core::machine::RateLimit;
+use crate::server::api::member::rates::Meter;
+use crate::server::api::observe::{Described, Ending, Origin, Request, Subject};
+
+static NO_SUBJECT: Subject = Subject::NONE;
+
+#[derive(Default)]
+pub(crate) struct Trace {
+    calls: Arc<Calls>,
+    pub(crate) method: Arc<Method>,
+    origin: Origin,
+    is_unary: bool,
+    subject: OnceLock<Subject>,
+    received_bytes: AtomicU64,
+    sent_bytes: AtomicU64,
+    /// Present if the replies count against a rate limit.
+    pub(super) meter: OnceLock<Meter>,
+}
+
+impl Trace {
+    /// Counts the start of a call.
+    pub(super) fn begin(
+        calls: &Arc<Calls>,
+        path: &str,
+        version: ClientVersion,
+        origin: Origin,
+        is_unary: bool,
+    ) -> Trace {
+        Trace {
+            calls: Arc::clone(calls),
+            method: calls.began(path, version),
+            origin,
+            is_unary,
+            subject: Default::default(),
+            received_bytes: Default::default(),
+            sent_bytes: Default::default(),
+            meter: Default::default(),
+        }
+    }
+
+    pub(super) fn is_audited(&self) -> bool {
+        self.calls.observers.audit.is_some()
+    }
+
+    pub(super) fn count_received(&self, bytes: usize) {
+        self.calls.received_bytes.add(bytes as u64);
+        self.received_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+    }
+
+    pub(super) fn count_sent(&self, bytes: usize) {
+        self.calls.sent_bytes.add(bytes as u64);
+        self.sent_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+        if let Some(meter) = self.meter.get() {
+            meter.charge(bytes as u64);
+        }
+        if !self.is_unary {
+            let traffic = Request { received_bytes: 0, sent_bytes: bytes as u64, ..self.request() };
+            self.calls.observers.samples.count(&traffic, 0, None);
+        }
+    }
+
+    /// Notes the only request of a call.
+    pub(super) fn describe(&self, message: &impl Described) {
+        self.subject.get_or_init(|| message.subject(&self.method.path, self.is_audited()));
+        if !self.is_unary {
+            self.calls.observers.received(&self.request());
+        }
+    }
+
+    /// Reports one of the many requests of a stream.
+    pub(super) fn report(&self, message: &impl Described, bytes: usize) {
+        let subject = &message.subject(&self.method.path, false);
+        let observers = &self.calls.observers;
+        let request = Request { subject, received_bytes: bytes as u64, sent_bytes: 0, ..self.request() };
+        observers.received(&request);
+        observers.audit.iter().filter(|_| subject.has_keys()).for_each(|audit| audit.write(&request, None));
+    }
+
+    /// Reports that a stream has denied a request, and goes on.
+    pub(crate) fn report_denial(&self, status: &Status) {
+        let code = status.code();
+        let error = status.message();
+        let ending = Ending { code, error, is_refused: false, duration: Duration::ZERO, revision: None };
+        self.calls.observers.ended(&self.request(), &ending);
+    }
+
+    pub(super) fn report_excess(&self, limit: &RateLimit) {
+        self.calls.observers.exceeded(&self.request(), limit);
+    }
+
+    pub(super) fn end(&self, ending: &Ending<'_>) {
+        let request = self.request();
+        self.method.ended(ending.code, request.subject.writes, ending.duration);
+        self.calls.observers.ended(&request, ending);
+    }
+
+    pub(super) fn request(&self) -> Request<'_> {
+        Request {
+            path: &self.method.path,
+            origin: &self.origin,
+            subject: self.subject.get().unwrap_or(&NO_SUBJECT),
+            is_unary: self.is_unary,
+            received_bytes: self.received_bytes.load(Ordering::Relaxed),
+            sent_bytes: self.sent_bytes.load(Ordering::Relaxed),
+        }
+    }
+}

@@ -1,0 +1,150 @@
+//! Hands the batches of one stream to HTTP/2, and returns their credit to the hub.
+
+use std::mem::take;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use prost::bytes::Bytes;
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+use tonic::Status;
+
+use super::backlog::Backlog;
+use super::encode::{Deferred, Part};
+use super::hub::{Batch, CREDIT_BYTES, Subscription};
+use crate::server::api::errors;
+use crate::server::api::grpc::reply::Reply;
+use crate::server::api::grpc::sender::READ_TIMEOUT;
+use crate::server::api::grpc::stream::Writer;
+
+/// A stream returns credit in amounts of at least this size, so that small messages do not wake the hub.
+const CREDIT_STEP_BYTES: usize = CREDIT_BYTES / 4;
+
+/// A stream must send [`STALL_BYTES`] in each such period in which the backlog was full.
+const STALL_PERIOD: Duration = Duration::from_secs(1);
+const STALL_BYTES: u64 = 1 << 20;
+
+pub(super) struct Delivery<'a> {
+    batches: mpsc::UnboundedReceiver<Result<Batch, Status>>,
+    /// The batches that have left the channel and wait for their turn, joined.
+    waiting: Option<Batch>,
+    /// The error that follows them.
+    end: Option<Status>,
+    writer: &'a Writer,
+    backlog: &'a Backlog,
+}
+
+impl<'a> Delivery<'a> {
+    pub(super) fn new(
+        batches: mpsc::UnboundedReceiver<Result<Batch, Status>>,
+        writer: &'a Writer,
+        backlog: &'a Backlog,
+    ) -> Delivery<'a> {
+        Delivery { batches, waiting: None, end: None, writer, backlog }
+    }
+
+    /// Sends batches until the stream fails.
+    pub(super) async fn run(mut self, subscription: &Subscription) -> Result<(), Status> {
+        let mut credit = 0;
+        loop {
+            let mut batch = self.next().await?;
+            batch.denial.iter().for_each(|error| self.writer.trace.report_denial(&(*error).into()));
+            self.send(&mut batch).await?;
+            credit += batch.cost;
+            if credit >= CREDIT_STEP_BYTES {
+                subscription.add_credit(take(&mut credit));
+            }
+        }
+    }
+
+    /// Waits for batches, and returns all that have arrived as one.
+    async fn next(&mut self) -> Result<Batch, Status> {
+        loop {
+            self.collect();
+            if let Some(batch) = self.waiting.take() {
+                return Ok(batch);
+            }
+            if let Some(status) = self.end.take() {
+                return Err(status);
+            }
+            let first = self.batches.recv().await.ok_or_else(errors::stopped)??;
+            self.waiting = Some(first);
+        }
+    }
+
+    /// Empties the channel.
+    fn collect(&mut self) {
+        while let Ok(next) = self.batches.try_recv() {
+            match (next, &mut self.waiting) {
+                (Ok(next), Some(waiting)) => waiting.append(next),
+                (Ok(next), None) => self.waiting = Some(next),
+                (Err(status), _) => self.end = Some(status),
+            }
+        }
+    }
+
+    async fn send(&mut self, batch: &mut Batch) -> Result<(), Status> {
+        let writer = self.writer;
+        let holds_view = batch.holds_view();
+        let mut encoded = Reply::with_capacity(batch.parts.len());
+        for part in take(&mut batch.parts) {
+            match part {
+                Part::Encoded(bytes) => encoded.push_encoded(bytes),
+                Part::Series(series) => encoded.push_series(series),
+                Part::Deferred(events) => {
+                    // All earlier bytes leave first, so that the stream has only one of these fragments in memory.
+                    self.unless_stalled(writer.send_unfinished(encoded), holds_view).await?;
+                    encoded = Reply::encoded(Box::pin(read(events, writer)).await?);
+                }
+            }
+        }
+        self.unless_stalled(writer.send_and_flush(encoded, batch.messages), holds_view).await
+    }
+
+    /// Waits for the client to read. Gives the stream up if it does not, and keeps what others need. `holds_view` says
+    /// whether the batch that is being sent has deferred events.
+    async fn unless_stalled(
+        &mut self,
+        sending: impl Future<Output = Result<(), Status>>,
+        holds_view: bool,
+    ) -> Result<(), Status> {
+        let mut sending = pin!(sending);
+        let mut silence = Duration::ZERO;
+        loop {
+            let before = self.writer.sent_bytes();
+            let was_backlog_full = self.backlog.observe();
+            if let Ok(outcome) = timeout(STALL_PERIOD, &mut sending).await {
+                return outcome;
+            }
+            let sent_bytes = self.writer.sent_bytes().saturating_sub(before);
+            silence = if sent_bytes == 0 { silence + STALL_PERIOD } else { Duration::ZERO };
+
+            self.collect();
+            let fills_backlog = was_backlog_full() && sent_bytes < STALL_BYTES;
+            // A view keeps the space of all values that are replaced meanwhile, even if its batch only waits.
+            let keeps_space = silence >= READ_TIMEOUT
+                && (holds_view || self.waiting.as_ref().is_some_and(Batch::holds_view));
+            // A deferred fragment has reserved its memory, and another request waits for some.
+            let keeps_reservation = holds_view && sent_bytes == 0 && self.writer.share().is_contended();
+            if fills_backlog || keeps_space || keeps_reservation {
+                let status = Status::unavailable(
+                    "the client reads this watch stream too slowly, and the member needs its memory: watch again \
+                     after the last revision received",
+                );
+                self.writer.abort(status.clone());
+                return Err(status);
+            }
+        }
+    }
+}
+
+/// Encodes deferred events on another thread. Their memory stays reserved until they are sent.
+async fn read(events: Arc<Deferred>, writer: &Writer) -> Result<Bytes, Status> {
+    let reservation = writer.share().reserve(events.length).await?;
+    let bytes = writer.share().read(move || events.encode()).await??;
+    Ok(match reservation {
+        Some(reservation) => reservation.attach(bytes),
+        None => bytes.into(),
+    })
+}

@@ -1,0 +1,22 @@
+//! The server: it gives the [core](crate::core) disks, sockets, clocks and threads.
+//!
+//! | module | job |
+//! |---|---|
+//! | [`embed`] | starts and stops the whole server, for `dkv serve` and for other programs |
+//! | [`api`] | serves clients: etcd's gRPC services, logins, the HTTP routes and the request logs |
+//! | [`node`] | runs Raft groups: their threads, their log and stores on disk, and their connections to peers |
+//! | [`client`] | calls etcd's API, for the commands, the links and a takeover |
+//! | [`handoff`] | the queues between the threads |
+//! | [`proto`], [`tls`] | the gRPC definitions; TLS |
+//! | [`threads`] | starts threads, and reports their panics |
+
+#[doc(hidden)]
+pub mod api;
+pub(crate) mod client;
+pub mod embed;
+#[doc(hidden)]
+pub mod handoff;
+pub mod node;
+pub(crate) mod proto;
+pub(crate) mod threads;
+pub mod tls;

@@ -1,0 +1,237 @@
+//! Scheduled backups: when one is due, and how it is stored, verified and pruned. Every function here may block, but each
+//! wait for the target has a deadline.
+//!
+//! The files at the target are the only durable state, so a new leader continues the schedule.
+//!
+//! # Invariants
+//!
+//! * A name appears at the target only when its backup is complete.
+//! * A verified backup is removed only if enough newer ones have been read back and verified. A marker beside each backup
+//!   records its check, because the removal of a bad one may fail too.
+//! * Only backups of this cluster are removed. A [`Series`] decides which those are.
+
+mod marker;
+mod name;
+mod s3;
+mod target;
+mod volume;
+
+use std::io::{self, ErrorKind};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, SystemTime};
+
+use self::name::since_epoch;
+pub(crate) use self::target::Location;
+use self::target::Target;
+use super::metrics::backups::{BackupHealth, Moment};
+use super::storage::disk::Directory;
+use super::storage::snapshots::Put;
+use crate::core::host::admission::Record;
+use crate::core::storage::backups::{Marker, Name};
+pub(crate) use crate::core::storage::backups::{Series, Stored};
+
+/// How often a wait for the target checks whether the member is stopping.
+const STOP_POLL: Duration = Duration::from_millis(100);
+
+/// The settings of one member's scheduled backups.
+pub(crate) struct Backups {
+    pub(crate) location: Location,
+    pub(crate) health: Arc<BackupHealth>,
+    keep: usize,
+    data_directory: PathBuf,
+    is_stopping: Arc<AtomicBool>,
+}
+
+impl Backups {
+    pub(crate) fn new(
+        location: Location,
+        interval: Duration,
+        keep: usize,
+        data_directory: PathBuf,
+    ) -> Backups {
+        let health = Arc::new(BackupHealth::new(interval));
+        Backups { location, health, keep, data_directory, is_stopping: Arc::default() }
+    }
+
+    /// Makes a backup in progress fail soon.
+    pub(crate) fn stop(&self) {
+        self.is_stopping.store(true, Ordering::Relaxed);
+    }
+
+    fn open(&self) -> io::Result<Target> {
+        self.location.open(Arc::clone(&self.is_stopping))
+    }
+
+    fn record(&self) -> io::Result<Record> {
+        let record = Record::read(&Directory::look_at(&self.data_directory)?)?;
+        record.ok_or_else(|| io::Error::other("the data directory has no member file"))
+    }
+}
+
+/// A complete backup that has not passed its check yet.
+#[derive(Clone)]
+struct Upload {
+    name: Name,
+    began: Moment,
+    length_bytes: u64,
+    marker: Marker,
+}
+
+/// Takes the backups of one member, and remembers what it has learned between its attempts.
+pub(crate) struct Keeper {
+    backups: Arc<Backups>,
+    /// The previous listing, whose markers need not be read again.
+    listed: Vec<Stored>,
+    /// The latest backup that this member has verified.
+    verified: Option<Name>,
+    unchecked: Option<Upload>,
+}
+
+impl Keeper {
+    pub(crate) fn new(backups: Arc<Backups>) -> Keeper {
+        Keeper { backups, listed: Vec::new(), verified: None, unchecked: None }
+    }
+
+    /// Notes the data directories of the members. Returns whether one is new.
+    pub(crate) fn follow_members(&mut self) -> io::Result<bool> {
+        let Record { start, others, .. } = self.backups.record()?;
+        // Id 0 stands for the initial store, which two clusters may share.
+        let peers = others.iter().filter(|(id, _)| id.0 != 0).map(|(_, peer)| peer);
+        Ok(self.backups.health.add_directories(peers.chain([&start]).map(|member| member.directory)))
+    }
+
+    /// How long to wait for the next backup. The latest one counts only once this member has verified it.
+    pub(crate) fn time_until_due(&mut self) -> io::Result<Duration> {
+        let target = self.backups.open()?;
+        // The target may have failed only during the check, and a second check costs less than a second upload.
+        if let Some(upload) = self.unchecked.clone()
+            && let Err(error) = self.finish(&target, &upload)
+        {
+            tracing::warn!("{}: {error}", self.backups.location.join(&upload.name));
+        }
+
+        let series = self.series(&target)?;
+        let health = &self.backups.health;
+        let Some((latest, wait)) = series.pending(since_epoch(SystemTime::now()), health.interval) else {
+            return Ok(Duration::ZERO);
+        };
+        let name = latest.name;
+        if self.verified != Some(name) {
+            if let Err(error) = target.verify(&name.to_string()) {
+                let place = self.backups.location.join(&name);
+                health.set_failure(Some(format!("cannot verify the backup {place}: {error}")));
+                if error.kind() == ErrorKind::InvalidData {
+                    drop(target.remove(&name.marker()));
+                }
+                return Ok(Duration::ZERO);
+            }
+            self.verified = Some(name);
+            health.set_last_good(Moment::of(name.began()));
+        }
+
+        // All members may be replaced before the next backup. The new ones find this one by their directories.
+        let mut marker = latest.marker.clone().expect("only a verified backup postpones the next");
+        let directories = health.directories();
+        if !marker.directories.is_superset(&directories) {
+            marker.directories.extend(directories);
+            self.mark(&target, &name, &marker)?;
+        }
+        self.prune(&target, &name);
+        Ok(wait)
+    }
+
+    /// Stores what `write` produces, verifies it, and prunes older backups. The store has about `size_bytes`.
+    pub(crate) fn take(
+        &mut self,
+        revision: u64,
+        size_bytes: u64,
+        write: impl FnOnce(Put<'_>) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let target = self.backups.open()?;
+        let Record { identity, start, .. } = self.backups.record()?;
+        let series = self.series(&target)?;
+        let now = since_epoch(SystemTime::now());
+        let name = series.unused_name(Name::new(now, identity.cluster, start.directory, revision));
+        let began = Moment::of(name.began());
+        // The number is chosen now, so that the slow backup of a deposed leader does not pass newer ones.
+        let marker = series.next_marker(&self.backups.health.directories());
+
+        target.remove_unfinished(|name| series.owns(name))?;
+        let Backups { data_directory, is_stopping, .. } = &*self.backups;
+        let length_bytes = target.put(&name.to_string(), size_bytes, data_directory, |put| {
+            write(&mut |chunk| if is_stopping.load(Ordering::Relaxed) { Err(stopping()) } else { put(chunk) })
+        })?;
+
+        let upload = Upload { name, began, length_bytes, marker };
+        // A target that never allows the check must not fill up.
+        if let Some(previous) = self.unchecked.replace(upload.clone())
+            && series.is_unchecked(&previous.name)
+        {
+            // If this fails, the upload expires like any other.
+            drop(target.remove(&previous.name.to_string()));
+        }
+        self.finish(&target, &upload)?;
+        self.prune(&target, &name);
+        Ok(())
+    }
+
+    /// Checks and marks an upload.
+    fn finish(&mut self, target: &Target, upload: &Upload) -> io::Result<()> {
+        let Upload { name, began, length_bytes, marker } = upload;
+        if let Err(error) = target.verify(&name.to_string()) {
+            // Any other error says nothing about the backup.
+            if matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::NotFound) {
+                self.unchecked = None;
+                drop(target.remove(&name.to_string()));
+            }
+            return Err(io::Error::other(format!("cannot verify what was stored: {error}")));
+        }
+        self.mark(target, name, marker)?;
+        self.unchecked = None;
+        self.verified = Some(*name);
+        self.backups.health.set_last_good(*began);
+        tracing::info!(
+            "saved and verified the backup {} ({length_bytes} bytes)",
+            self.backups.location.join(name)
+        );
+        Ok(())
+    }
+
+    fn mark(&self, target: &Target, name: &Name, marker: &Marker) -> io::Result<()> {
+        target.put(&name.marker(), 0, &self.backups.data_directory, |put| put(&marker.to_bytes())).map(drop)
+    }
+
+    /// Removes the expired backups. A failure is reported, but does not call for another backup.
+    fn prune(&mut self, target: &Target, latest: &Name) {
+        let pruned = self.series(target).and_then(|series| {
+            if !series.backups.iter().any(|backup| backup.name == *latest) {
+                return Err(io::Error::other("its list lacks the latest backup"));
+            }
+            let mut outcome = Ok(());
+            for old in series.expired(latest, self.backups.keep) {
+                let unmarked = if old.is_verified() { target.remove(&old.name.marker()) } else { Ok(()) };
+                match unmarked.and_then(|()| target.remove(&old.name.to_string())) {
+                    // One protected backup must not keep all later ones.
+                    Err(error) if error.kind() == ErrorKind::PermissionDenied => outcome = Err(error),
+                    removed => removed?,
+                }
+            }
+            outcome
+        });
+        let failed = |error| format!("cannot remove old backups from {}: {error}", self.backups.location);
+        self.backups.health.set_failure(pruned.err().map(failed));
+    }
+
+    /// Lists the backups of this cluster.
+    fn series(&mut self, target: &Target) -> io::Result<Series> {
+        let Record { identity, .. } = self.backups.record()?;
+        self.listed = target.list(Some(identity.cluster), &self.listed)?;
+        Ok(Series::take(&mut self.listed.clone(), identity.cluster, self.backups.health.directories()))
+    }
+}
+
+fn stopping() -> io::Error {
+    io::Error::other("the member is stopping")
+}

@@ -1,0 +1,259 @@
+//! Where backups are kept: a directory, or a prefix in an S3 bucket.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::fmt;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+use std::str::FromStr;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use prost::bytes::Bytes;
+
+use super::marker::MARKER_HEAD;
+use super::name::VERIFIED;
+use super::s3::Store;
+use super::volume::{UNFINISHED, Volume};
+use crate::core::storage::backups::{Marker, Name, Stored, sorted};
+use crate::server::node::storage::backup;
+use crate::server::node::storage::disk::DiskFile;
+use crate::server::node::storage::snapshots::Put;
+use crate::server::threads;
+
+/// How many markers are read at once.
+const READERS: usize = 8;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Location {
+    Directory(PathBuf),
+    /// The prefix is empty or ends with a slash.
+    S3 {
+        bucket: String,
+        prefix: String,
+    },
+}
+
+impl FromStr for Location {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Location, Self::Err> {
+        const EXPECTED: &str =
+            "expected a directory or s3://BUCKET/PREFIX; AWS_ENDPOINT_URL names a store other than Amazon's";
+        let rest = match text.split_once("://") {
+            None if !text.is_empty() => return Ok(Location::Directory(text.into())),
+            Some((scheme, rest)) if scheme.eq_ignore_ascii_case("s3") => rest,
+            _ => return Err(EXPECTED),
+        };
+        let (bucket, path) = rest.split_once('/').unwrap_or((rest, ""));
+        let parts = Vec::from_iter(path.split('/').filter(|part| !part.is_empty()));
+        let is_name = bucket.starts_with(|first: char| first.is_ascii_alphanumeric())
+            && bucket.chars().all(|it| it.is_ascii_alphanumeric() || "-._".contains(it));
+        if !is_name || parts.iter().any(|part| matches!(*part, "." | "..")) {
+            return Err(EXPECTED);
+        }
+        Ok(Location::S3 {
+            bucket: bucket.to_owned(),
+            prefix: parts.iter().flat_map(|it| [it, "/"]).collect(),
+        })
+    }
+}
+
+impl fmt::Display for Location {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Location::Directory(path) => path.display().fmt(f),
+            Location::S3 { bucket, prefix } => write!(f, "s3://{bucket}/{prefix}"),
+        }
+    }
+}
+
+impl Location {
+    /// The path or the URL of a backup.
+    pub(crate) fn join(&self, name: &Name) -> String {
+        format!("{}/{name}", self.to_string().trim_end_matches('/'))
+    }
+
+    /// Reads the settings of a store, without contacting it. Its requests fail once `is_stopping` is set.
+    pub(crate) fn open(&self, is_stopping: Arc<AtomicBool>) -> io::Result<Target> {
+        Ok(match self {
+            Location::Directory(path) => Target::Directory(Volume { path: path.clone(), is_stopping }),
+            Location::S3 { bucket, prefix } => Target::S3(Box::new(Store::new(bucket, prefix, is_stopping)?)),
+        })
+    }
+
+    /// The scheduled backups of all clusters, or of those with this id. The oldest comes first.
+    pub(crate) fn list(&self, cluster: Option<u64>) -> io::Result<Vec<Stored>> {
+        let target = self.open(Arc::default())?;
+        // For a member, a missing directory is only empty.
+        if let Target::Directory(volume) = &target {
+            volume.require()?;
+        }
+        target.list(cluster, &[]).map(sorted)
+    }
+}
+
+pub(crate) enum Target {
+    Directory(Volume),
+    S3(Box<Store>),
+}
+
+impl Target {
+    /// The scheduled backups in the order of their names. Takes the unchanged markers from an `earlier` result.
+    pub(super) fn list(&self, cluster: Option<u64>, earlier: &[Stored]) -> io::Result<Vec<Stored>> {
+        let files = BTreeMap::from_iter(match self {
+            Target::Directory(volume) => volume.list()?,
+            Target::S3(store) => store.list(|name| Name::parse(name.trim_end_matches(VERIFIED)).is_some())?,
+        });
+        let names = files.keys().filter_map(|file| Name::parse(file));
+        let mut names = Vec::from_iter(names.filter(|name| cluster.is_none_or(|id| id == name.cluster)));
+        names.sort_unstable();
+
+        let describe = |name: &Name| {
+            let known = earlier
+                .binary_search_by_key(name, |it| it.name)
+                .ok()
+                .and_then(|at| earlier[at].marker.clone());
+            let marker = match (files.get(&name.marker()), known) {
+                (None, _) => None,
+                (Some(length), _) if *length <= MARKER_HEAD.len() as u64 => Some(Marker::default()),
+                // A marker changes only by gaining directories.
+                (Some(length), Some(known)) if known.to_bytes().len() as u64 == *length => Some(known),
+                (Some(_), _) => self.read_marker(name)?,
+            };
+            Ok(Stored { name: *name, length_bytes: files[&name.to_string()], marker })
+        };
+        threads::try_map(&names, READERS, describe)
+    }
+
+    fn read_marker(&self, name: &Name) -> io::Result<Option<Marker>> {
+        match self.read(&name.marker(), 0) {
+            Ok((bytes, _)) => Ok(Some(Marker::parse(&bytes))),
+            // The leader has pruned it since the listing.
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            // It is archived, or has another owner or key. That must not stop all later backups.
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => Ok(Some(Marker::default())),
+            Err(error) => Err(io::Error::other(format!("{}: {error}", name.marker()))),
+        }
+    }
+
+    /// Returns some bytes of a file from `offset` on, and the file's length.
+    fn read(&self, name: &str, offset: u64) -> io::Result<(Bytes, u64)> {
+        match self {
+            Target::Directory(volume) => volume.read(name, offset),
+            Target::S3(store) => store.read(name, offset),
+        }
+    }
+
+    /// A file that is fetched as it is read.
+    pub(crate) fn object<'a>(&'a self, name: &'a str) -> io::Result<Object<'a>> {
+        let (first, length_bytes) = self.read(name, 0)?;
+        Ok(Object {
+            target: self,
+            name,
+            length_bytes,
+            window: RefCell::new((0, first)),
+            has_failed: Cell::new(false),
+        })
+    }
+
+    /// Stores the about `size_bytes` that `write` produces, and returns their number.
+    pub(super) fn put(
+        &self,
+        name: &str,
+        size_bytes: u64,
+        data_directory: &Path,
+        write: impl FnOnce(Put<'_>) -> io::Result<()>,
+    ) -> io::Result<u64> {
+        match self {
+            Target::Directory(volume) => volume.put(name, data_directory, write),
+            Target::S3(store) => store.put(name, size_bytes, write),
+        }
+    }
+
+    /// Reads a backup, and checks its checksum and every key. An error has the kind `InvalidData` only if the target has
+    /// answered every read.
+    pub(super) fn verify(&self, name: &str) -> io::Result<()> {
+        let file = self.object(name)?;
+        let checked =
+            backup::open(&file, &mut |_, _| ()).and_then(|frame| frame.summarize(&file, &mut |_, _| ()));
+        let kind = if file.has_failed.get() { ErrorKind::Other } else { ErrorKind::InvalidData };
+        checked.map(drop).map_err(|error| io::Error::new(kind, error))
+    }
+
+    /// Removes a file, unless another member has done so.
+    pub(super) fn remove(&self, name: &str) -> io::Result<()> {
+        let removed = match self {
+            Target::Directory(volume) => volume.remove(name),
+            Target::S3(store) => store.remove(name),
+        };
+        removed.or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })
+    }
+
+    /// Removes the files that killed members have left. In a bucket, a lifecycle rule does this.
+    pub(super) fn remove_unfinished(&self, is_own: impl Fn(&Name) -> bool) -> io::Result<()> {
+        let Target::Directory(volume) = self else { return Ok(()) };
+        let backup = |name: &str| Name::parse(name.strip_suffix(UNFINISHED)?.trim_end_matches(VERIFIED));
+        let is_left = |name: &str| backup(name).is_some_and(|name| is_own(&name));
+        volume.list()?.iter().filter(|(name, _)| is_left(name)).try_for_each(|(name, _)| self.remove(name))
+    }
+}
+
+/// A read-only file at a target.
+pub(crate) struct Object<'a> {
+    target: &'a Target,
+    name: &'a str,
+    length_bytes: u64,
+    /// The latest read and its offset.
+    window: RefCell<(u64, Bytes)>,
+    has_failed: Cell<bool>,
+}
+
+impl DiskFile for Object<'_> {
+    fn length_bytes(&self) -> io::Result<u64> {
+        Ok(self.length_bytes)
+    }
+
+    fn read_at(&self, mut offset: u64, mut bytes: &mut [u8]) -> io::Result<()> {
+        let (start, window) = &mut *self.window.borrow_mut();
+        while !bytes.is_empty() {
+            if offset < self.length_bytes && !(*start..*start + window.len() as u64).contains(&offset) {
+                *window = self.target.read(self.name, offset).inspect_err(|_| self.has_failed.set(true))?.0;
+                *start = offset;
+            }
+            let available = window.get(offset.saturating_sub(*start) as usize..).unwrap_or_default();
+            let count = available.len().min(bytes.len());
+            if count == 0 {
+                return Err(ErrorKind::UnexpectedEof.into());
+            }
+            bytes[..count].copy_from_slice(&available[..count]);
+            offset += count as u64;
+            bytes = &mut bytes[count..];
+        }
+        Ok(())
+    }
+
+    fn write_at(&mut self, _: u64, _: &[u8]) -> io::Result<()> {
+        Err(ErrorKind::ReadOnlyFilesystem.into())
+    }
+
+    fn sync(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_location_is_a_directory_or_a_bucket() {
+        let shown = |text: &str| text.parse::<Location>().ok().map(|location| location.to_string());
+        assert_eq!(shown("backups/a").as_deref(), Some("backups/a"));
+        assert_eq!(shown("s3://b").as_deref(), Some("s3://b/"));
+        assert_eq!(shown("S3://b//x/y").as_deref(), Some("s3://b/x/y/"));
+        for invalid in ["", "s3://", "s3://key:secret@b/x", "s3://b/../c", "https://b/x", "gs://b"] {
+            assert_eq!(shown(invalid), None, "{invalid}");
+        }
+    }
+}

@@ -1,0 +1,372 @@
+//! Creates a member of a new cluster from an existing store, for `dkv snapshot restore` and `dkv recover`.
+//!
+//! The member gets a snapshot and an empty log, as if a leader had just sent it that snapshot. All members of the new
+//! cluster start after the same entry. The cluster has a new id, so members of the old cluster cannot talk to it.
+//!
+//! [`create_member`] fills an empty directory. [`replace`] atomically replaces an existing member. It stages the new files under
+//! the prefix `recovered-`, and the staged log is the commit point. A crash before that point leaves a few unused files.
+//! After it, [`finish`] completes the replacement the next time that the directory is used.
+//!
+//! ```text
+//! member log-5 snapshot-…      recovered-member recovered-snapshot-…
+//! member log-5 snapshot-…      recovered-member recovered-snapshot-… recovered-log-1     committed
+//! before-recovery/…            recovered-member recovered-snapshot-… recovered           old files archived
+//! before-recovery/…            member snapshot-… log-1
+//! ```
+//!
+//! Left out: recovery from a corrupt log.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::io;
+use std::sync::Arc;
+
+use crate::core::apply::replay;
+use crate::core::kv::View;
+use crate::core::machine::{Meta, Shipped, write_snapshot};
+use crate::core::raft::{Configuration, Durable, EntryId, HardState, NodeId, Payload, SnapshotMeta};
+use crate::core::state_machine::StateMachine;
+use crate::core::storage::directory;
+use crate::server::node::error::ServerError;
+use crate::server::node::runtime::random;
+use crate::server::node::storage::applied_hint;
+use crate::server::node::storage::contents::{Contents, contents, magic, remove_member_files};
+use crate::server::node::storage::disk::Disk;
+use crate::server::node::storage::engine::{SharedEngine, start};
+use crate::server::node::storage::layout::{self, is_member_file, segment_name};
+use crate::server::node::storage::member_file::{self, Identity, Record};
+use crate::server::node::storage::snapshots::{CHUNK_BYTES, Put, Snapshots};
+use crate::server::node::storage::wal::{SEGMENT_MAGIC, Wal, inspect};
+
+/// The subdirectory in which a recovery archives the old files.
+pub const BEFORE: &str = "before-recovery";
+
+/// The prefix of staged files.
+const STAGED_PREFIX: &str = "recovered-";
+
+/// The name of the new log while the other staged files are renamed.
+const COMMITTED_LOG: &str = "recovered";
+
+/// The initial state of one member of a new cluster.
+#[derive(Debug)]
+pub struct NewMember<'a> {
+    /// The ids of the cluster and the member.
+    pub identity: Identity,
+    /// All voters, including this member.
+    pub members: BTreeSet<NodeId>,
+    /// The initial store.
+    pub state: &'a SharedEngine,
+    /// [Random](random_ids) ids for the directory and the log.
+    pub drawn: [u64; 2],
+    /// The size of the log's segments.
+    pub segment_bytes: usize,
+}
+
+/// Returns random ids for a [`NewMember`].
+///
+/// # Errors
+/// The operating system provides no random numbers.
+pub fn random_ids() -> io::Result<[u64; 2]> {
+    Ok([random()?, random()?])
+}
+
+/// Creates a member in an empty directory.
+///
+/// # Errors
+/// The disk failed or is full. No member can start from the files that remain.
+pub fn create_member<D: Disk>(disk: &D, member: &NewMember<'_>) -> io::Result<()> {
+    let state = member.state.for_new_cluster();
+    create_member_with(disk, member, |put| write_snapshot::<Shipped, _>(&state, CHUNK_BYTES, put))
+}
+
+/// As [`create_member`], with the snapshot that `content` streams. The member's `state` gives only its position and its level.
+pub(crate) fn create_member_with<D: Disk>(
+    disk: &D,
+    member: &NewMember<'_>,
+    content: impl FnOnce(Put<'_>) -> io::Result<()>,
+) -> io::Result<()> {
+    let NewMember { identity, members, state, drawn: [directory, log], segment_bytes } = member;
+    // The `member` file comes first: with it and without a log no member starts, but without both a new one would.
+    member_file::create(disk, &Record::new(*identity, *directory), Meta::of(*state)?.level)?;
+    let last = state.position().applied;
+    let voters = Configuration::of_voters(members.iter().copied());
+    let (size_bytes, checksum) =
+        if last == EntryId::ZERO { (0, 0) } else { Snapshots::new(disk).write(last, &voters, content)? };
+    let base = Durable {
+        hard_state: HardState { term: last.term, voted_for: None },
+        snapshot: SnapshotMeta { last, configuration: Arc::new(voters), size_bytes, checksum },
+        purged: last,
+        entries: VecDeque::new(),
+    };
+    Wal::create(disk, *log, &base, *segment_bytes).map(drop)
+}
+
+/// Atomically replaces the directory's member. The old files move to [`BEFORE`], which must exist and be empty.
+///
+/// # Errors
+/// The disk failed or is full. The directory is unchanged, or its next use completes the replacement.
+pub fn replace<D: Disk>(disk: &D, member: &NewMember<'_>) -> io::Result<()> {
+    if disk.names()?.iter().any(|name| name == COMMITTED_LOG) {
+        let reason = format!(
+            "recovery needs the file name {COMMITTED_LOG:?}: move that file out of the data directory"
+        );
+        return Err(io::Error::new(io::ErrorKind::AlreadyExists, reason));
+    }
+    let staged = Staged(disk);
+    // Of an attempt that was interrupted.
+    staged.clear()?;
+    if let Err(error) = create_member(&staged, member) {
+        drop(staged.clear());
+        return Err(error);
+    }
+    finish(disk)
+}
+
+/// Prepares a directory for use. Completes a [`replace`] that was interrupted after its commit point. Removes the files
+/// of a member that was [never admitted](is_unused), so that it starts afresh with its current settings.
+///
+/// # Errors
+/// The disk failed. The call can be repeated.
+pub fn finish(disk: &impl Disk) -> io::Result<()> {
+    let log = segment_name(1);
+    let names = disk.names()?;
+    let staged_log = format!("{STAGED_PREFIX}{log}");
+    if names.contains(&staged_log) {
+        for name in names.iter().filter(|name| is_member_file(name)) {
+            disk.rename(name, &format!("{BEFORE}/{name}"))?;
+        }
+        disk.sync_names()?;
+        disk.rename(&staged_log, COMMITTED_LOG)?;
+        disk.sync_names()?;
+    }
+    if is_recovering(disk)? {
+        for name in Staged(disk).names()? {
+            disk.rename(&format!("{STAGED_PREFIX}{name}"), &name)?;
+        }
+        disk.sync_names()?;
+        disk.rename(COMMITTED_LOG, &log)?;
+        disk.sync_names()?;
+    }
+    if is_unused(disk)? {
+        remove_member_files(disk)?;
+    }
+    Ok(())
+}
+
+/// Whether a recovery has reached its commit point and is not finished.
+pub(crate) fn is_recovering(disk: &impl Disk) -> io::Result<bool> {
+    let first = segment_name(1);
+    let names = disk.names()?;
+    if names.contains(&format!("{STAGED_PREFIX}{first}")) {
+        return Ok(true);
+    }
+    // A user's file may have the same name. Ours is a segment, and the only one in the directory.
+    Ok(names.iter().any(|name| name == COMMITTED_LOG)
+        && names.iter().all(|name| layout::segment_number(name).is_none())
+        && magic(disk, COMMITTED_LOG).is_ok_and(|magic| magic == *SEGMENT_MAGIC))
+}
+
+/// The first file that dkv did not write, if the directory holds no member. A new member must not be created there.
+///
+/// # Errors
+/// The directory cannot be read.
+pub fn foreign_file(disk: &impl Disk) -> io::Result<Option<String>> {
+    Ok(match contents(disk)? {
+        Contents::Foreign(name) => Some(name),
+        Contents::Empty | Contents::Member => None,
+    })
+}
+
+/// Whether the directory has an empty log and its member was never admitted. Such a member has promised nothing.
+///
+/// # Errors
+/// The directory cannot be read.
+pub fn is_unused(disk: &impl Disk) -> io::Result<bool> {
+    let log = || inspect(disk, |_| ()).ok().map(|(_, durable)| durable);
+    Ok(directory::is_unused(Record::read(disk)?.as_ref(), log))
+}
+
+/// The staged files of a directory, under their final names.
+struct Staged<'a, D>(&'a D);
+
+impl<D: Disk> Staged<'_, D> {
+    fn clear(&self) -> io::Result<()> {
+        self.names()?.iter().try_for_each(|name| self.remove(name))
+    }
+}
+
+impl<D: Disk> Disk for Staged<'_, D> {
+    type File = D::File;
+
+    fn names(&self) -> io::Result<Vec<String>> {
+        let names = self.0.names()?;
+        let names = names.iter().filter_map(|name| name.strip_prefix(STAGED_PREFIX));
+        Ok(names.filter(|name| is_member_file(name)).map(str::to_owned).collect())
+    }
+
+    fn open(&self, name: &str) -> io::Result<D::File> {
+        self.0.open(&format!("{STAGED_PREFIX}{name}"))
+    }
+
+    fn create(&self, name: &str) -> io::Result<D::File> {
+        self.0.create(&format!("{STAGED_PREFIX}{name}"))
+    }
+
+    fn rename(&self, from: &str, to: &str) -> io::Result<()> {
+        self.0.rename(&format!("{STAGED_PREFIX}{from}"), &format!("{STAGED_PREFIX}{to}"))
+    }
+
+    fn remove(&self, name: &str) -> io::Result<()> {
+        self.0.remove(&format!("{STAGED_PREFIX}{name}"))
+    }
+
+    fn sync_names(&self) -> io::Result<()> {
+        self.0.sync_names()
+    }
+}
+
+/// What one member's directory holds of a lost cluster.
+#[derive(Debug)]
+pub struct Survivor {
+    /// Whose directory it is.
+    pub identity: Identity,
+    /// The latest configuration in the member's log.
+    pub configuration: Configuration,
+    /// The last entry that is known to be committed.
+    pub committed: EntryId,
+    /// The last entry of its log.
+    pub last: EntryId,
+    /// The last entry that the member had applied, if its log has lost it.
+    pub lost: Option<EntryId>,
+    /// The store after all entries of the log.
+    pub state: SharedEngine,
+}
+
+/// Reads a member's directory and applies every entry of its log.
+///
+/// # Errors
+/// The directory holds no member, is corrupt, or cannot be read.
+pub fn read_survivor<D: Disk>(disk: &D) -> io::Result<Survivor> {
+    let no_member =
+        || io::Error::new(io::ErrorKind::NotFound, "not a data directory: the file `member` is missing");
+    let Record { identity, .. } = Record::read(disk)?.ok_or_else(no_member)?;
+    let known = applied_hint::Found::read(disk);
+    let (summary, durable) = inspect(disk, |_| ()).map_err(io::Error::other)?;
+    let known = known.in_log(summary.log);
+    let mut store = StateMachine::<_>::open(start::inspect(disk, summary.log, &durable)?);
+    let mut configuration = replay(&mut store, &durable, known, |_| Ok::<_, ServerError>(()))?.configuration;
+    let committed = store.applied();
+    for entry in durable.entries.iter().filter(|entry| entry.id.index > committed.index) {
+        if let Payload::Configuration(later) = &entry.payload {
+            configuration.clone_from(later);
+        }
+        store.apply(entry).map_err(io::Error::other)?;
+    }
+    Ok(Survivor {
+        identity,
+        configuration,
+        committed,
+        last: durable.last(),
+        lost: Some(known).filter(|known| !durable.covers(*known)),
+        state: store.engine().clone(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::core::codec::to_bytes;
+    use crate::core::kv::{Command, Op};
+    use crate::core::raft::{Bytes, Entry, Index, Term, Write};
+    use crate::core::random::Random;
+    use crate::server::node::storage::disk::simulated::{Fault, SimulatedDisk};
+
+    const SEGMENT_BYTES: usize = 512;
+
+    const OLD: Identity = Identity { cluster: 1, member: NodeId(3) };
+    const NEW: Identity = Identity { cluster: 2, member: NodeId(1) };
+
+    /// The disk of one member of three, with a few puts in several segments.
+    fn survivor() -> SimulatedDisk {
+        let disk = SimulatedDisk::new();
+        let start = crate::core::host::admission::Incarnation { directory: 5, generation: 2, token: 9 };
+        Record { identity: OLD, start, others: [].into() }.write(&&disk).expect("the disk works");
+        let genesis = Durable::genesis(NodeId(1), Configuration::of_voters([1, 2, 3].map(NodeId)));
+        let mut wal = Wal::create(&disk, 7, &genesis, SEGMENT_BYTES).expect("the disk works");
+        for index in 1..=20 {
+            let put = crate::core::kv::Put::new(format!("{index}").as_str(), "value");
+            let payload = Payload::Command(Bytes::from(to_bytes(&Command::new(Op::Put(put)))));
+            let entries = vec![Entry { id: EntryId::new(Term(1), Index(index)), payload }];
+            wal.append(&[Write { entries, ..Write::default() }]).expect("the disk works");
+        }
+        disk
+    }
+
+    fn reopen(disk: &SimulatedDisk) -> (Identity, usize, u64, Index) {
+        let Survivor { identity, configuration, state, last, .. } =
+            read_survivor(&disk).expect("it is sound");
+        (identity, configuration.members().count(), state.position().revision.0, last.index)
+    }
+
+    /// Whatever a crash interrupts, the member is the old one with all it had, or the new one.
+    #[test]
+    fn a_member_is_replaced_as_a_whole_or_not_at_all() {
+        let old = (OLD, 3, 21, Index(20));
+        let new = (NEW, 1, 21, Index(20));
+        let replace = |disk: &SimulatedDisk| {
+            let Survivor { state, .. } = read_survivor(&disk).expect("it is sound");
+            let members = [NodeId(1)].into();
+            let member = NewMember {
+                identity: NEW,
+                members,
+                state: &state,
+                drawn: [3, 4],
+                segment_bytes: SEGMENT_BYTES,
+            };
+            super::replace(&disk, &member)
+        };
+        let mut olds = 0;
+        let mut news = 0;
+        for crash_at in 1.. {
+            let disk = survivor();
+            disk.fail_at(disk.operations() + crash_at, Fault::PowerLoss);
+            let outcome = replace(&disk);
+            if outcome.is_ok() {
+                break;
+            }
+            disk.crash(&mut Random::new(crash_at));
+            assert_eq!(contents(&disk).expect("the power is back"), Contents::Member);
+            finish(&disk).expect("the power is back");
+            let found = reopen(&disk);
+            assert!(found == old || found == new, "crash at {crash_at}: {found:?}");
+            if found == old {
+                olds += 1;
+                // It can be tried again.
+                replace(&disk).expect("the disk works");
+            } else {
+                news += 1;
+            }
+            assert_eq!(reopen(&disk), new);
+            let kept = disk.names().expect("it has names");
+            let kept = kept.iter().filter(|name| name.starts_with(&format!("{BEFORE}/log-")));
+            assert!(kept.count() > 2, "what was there is kept");
+        }
+        assert!(olds > 10 && news > 10, "{olds} and {news}");
+    }
+
+    #[test]
+    fn a_full_disk_leaves_a_member_as_it_was() {
+        let disk = survivor();
+        let names = disk.names().expect("it has names");
+        disk.fail_at(disk.operations() + 4, Fault::Full);
+        let Survivor { state, .. } = read_survivor(&disk).expect("it is sound");
+        let member = NewMember {
+            identity: NEW,
+            members: [NodeId(1)].into(),
+            state: &state,
+            drawn: [3, 4],
+            segment_bytes: SEGMENT_BYTES,
+        };
+        assert!(super::replace(&disk, &member).is_err());
+        assert_eq!(disk.names().expect("it has names"), names);
+    }
+}

@@ -1,0 +1,255 @@
+//! Detects that a data directory, or a file that its member relies on, is no longer in place.
+//!
+//! Writes to an open file keep succeeding after the file is deleted or replaced, and a restart then finds none of them.
+//! So a locked [`Directory`](super::Directory) tracks the `member` file and the log segments that it opens or renames.
+//! [`Tracker::check`] compares them with what their paths lead to now. It also rereads the header of a recent batch,
+//! because copying over a file keeps its inode. [`Tracker::lost_snapshot`] checks the newest snapshot, which a
+//! member can write again from memory.
+//!
+//! The lock is never held during I/O. Instead, a file is forgotten before dkv itself renames or removes it, and a
+//! mismatch counts only if the file is still tracked afterwards.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File, Metadata};
+use std::io;
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use crate::core::raft::EntryId;
+use crate::server::node::storage::corruption::system_remedy;
+use crate::server::node::storage::layout::{
+    LOCK, MEMBER, segment_name, segment_number, snapshot_end, snapshot_name,
+};
+
+/// The position and the header of a durable batch of the log.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct BatchHeader {
+    pub(crate) segment: u64,
+    pub(crate) offset: u64,
+    pub(crate) bytes: [u8; 16],
+}
+
+/// Tracks a locked directory, so that a server notices when the directory or its files are deleted or
+/// replaced.
+#[derive(Debug)]
+pub struct Tracker {
+    path: PathBuf,
+    directory: File,
+    lock: File,
+    state: Mutex<State>,
+}
+
+impl Drop for Tracker {
+    fn drop(&mut self) {
+        // Closing would not release the lock while a child that another thread has just forked still has the
+        // descriptor. If this fails, the lock lasts until that child has started its program.
+        drop(self.lock.unlock());
+    }
+}
+
+#[derive(Debug, Default)]
+struct State {
+    files: BTreeMap<String, Arc<Tracked>>,
+    /// The last entry and the size of the newest snapshot.
+    snapshot: Option<(EntryId, u64)>,
+    latest_batch: Option<BatchHeader>,
+    /// The latest batch at the previous check. A batch that was written after an overwrite does not reveal it.
+    earlier_batch: Option<BatchHeader>,
+}
+
+#[derive(Debug)]
+struct Tracked {
+    /// Tracked files never change their size.
+    length_bytes: u64,
+    /// `None` for older segments, so that a long log does not use up file descriptors.
+    file: Option<File>,
+}
+
+/// What happened to a file or a directory.
+#[derive(Debug, thiserror::Error)]
+enum Change {
+    #[error("was deleted, moved or unmounted")]
+    Gone,
+    #[error("was replaced or mounted over")]
+    Replaced,
+    #[error("was truncated or overwritten")]
+    Overwritten,
+    #[error("is no longer accessible ({0})")]
+    Inaccessible(io::Error),
+}
+
+impl From<io::Error> for Change {
+    fn from(error: io::Error) -> Change {
+        match error.kind() {
+            io::ErrorKind::NotFound | io::ErrorKind::NotADirectory => Change::Gone,
+            io::ErrorKind::UnexpectedEof => Change::Overwritten,
+            _ => Change::Inaccessible(error),
+        }
+    }
+}
+
+impl Change {
+    fn of(self, path: &Path) -> io::Error {
+        let remedy = system_remedy(&self.to_string()).unwrap_or(
+            "Put it back unchanged, or start this member with --replace and an empty data directory",
+        );
+        io::Error::other(format!(
+            "{} {self} while it was in use, so new writes would not survive a restart. {remedy}",
+            path.display()
+        ))
+    }
+}
+
+/// Checks that `path` exists, and leads to the `open` file if there is one.
+fn locate(path: &Path, open: Option<&File>) -> Result<Metadata, Change> {
+    let found = fs::metadata(path)?;
+    match open.map(File::metadata).transpose()? {
+        Some(open) if (open.dev(), open.ino()) != (found.dev(), found.ino()) => Err(Change::Replaced),
+        _ => Ok(found),
+    }
+}
+
+impl Tracked {
+    fn check(&self, path: &Path, batches: &[BatchHeader]) -> Result<(), Change> {
+        if locate(path, self.file.as_ref())?.len() != self.length_bytes {
+            return Err(Change::Overwritten);
+        }
+        let Some(file) = &self.file else { return Ok(()) };
+        for batch in batches.iter().filter(|batch| path.ends_with(segment_name(batch.segment))) {
+            let mut bytes = [0; 16];
+            file.read_exact_at(&mut bytes, batch.offset)?;
+            if bytes != batch.bytes {
+                return Err(Change::Overwritten);
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Tracker {
+    /// Tracks the directory at `path`, and holds its locked file.
+    pub(super) fn new(path: &Path, lock: File) -> io::Result<Tracker> {
+        Ok(Tracker { path: path.to_owned(), directory: File::open(path)?, lock, state: Mutex::default() })
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Starts to track the file with this name, if it is the `member` file, a log segment or a snapshot.
+    pub(super) fn track(&self, name: &str) -> io::Result<()> {
+        if let Some(last) = snapshot_end(name) {
+            let length_bytes = fs::metadata(self.path.join(name))?.len();
+            let newest = &mut self.state().snapshot;
+            *newest = newest.filter(|(known, _)| *known >= last).or(Some((last, length_bytes)));
+        }
+        if (name != MEMBER && segment_number(name).is_none()) || self.state().files.contains_key(name) {
+            return Ok(());
+        }
+        let file = File::open(self.path.join(name))?;
+        let tracked = Tracked { length_bytes: file.metadata()?.len(), file: Some(file) };
+        let mut state = self.state();
+        state.files.insert(name.to_owned(), Arc::new(tracked));
+        let older = state.files.iter_mut().rev().filter(|(name, _)| *name != MEMBER).skip(1);
+        for (_, segment) in older.filter(|(_, segment)| segment.file.is_some()) {
+            *segment = Arc::new(Tracked { length_bytes: segment.length_bytes, file: None });
+        }
+        Ok(())
+    }
+
+    /// Must be called before dkv renames, replaces or removes the file.
+    pub(super) fn forget(&self, name: &str) {
+        let mut state = self.state();
+        state.files.remove(name);
+        state.snapshot.take_if(|(last, _)| Some(*last) == snapshot_end(name));
+    }
+
+    /// Records a batch that the log has made durable.
+    pub(crate) fn appended(&self, batch: BatchHeader) {
+        let mut state = self.state();
+        state.latest_batch = Some(batch);
+        state.earlier_batch.get_or_insert(batch);
+    }
+
+    /// Checks that the path still leads to the directory that was locked.
+    pub(super) fn check_directory(&self) -> io::Result<()> {
+        locate(&self.path, Some(&self.directory)).map(drop).map_err(|change| change.of(&self.path))
+    }
+
+    /// Checks the directory and all tracked files. It blocks on the file system.
+    ///
+    /// # Errors
+    /// Something is not in place. The message names it and the remedy.
+    pub(crate) fn check(&self) -> io::Result<()> {
+        self.check_directory()?;
+        let (files, batches) = {
+            let mut state = self.state();
+            let batches: Vec<_> = state.earlier_batch.into_iter().chain(state.latest_batch).collect();
+            state.earlier_batch = state.latest_batch;
+            (state.files.clone(), batches)
+        };
+        for (name, tracked) in files {
+            let path = self.path.join(&name);
+            if let Err(change) = tracked.check(&path, &batches)
+                && self.state().files.get(&name).is_some_and(|now| Arc::ptr_eq(now, &tracked))
+            {
+                return Err(change.of(&path));
+            }
+        }
+        // Without the lock file, a second process could use the directory.
+        let path = self.path.join(LOCK);
+        locate(&path, Some(&self.lock)).map(drop).map_err(|change| change.of(&path))
+    }
+
+    /// The newest snapshot and what happened to its file, if that is gone or has another size.
+    pub(crate) fn lost_snapshot(&self) -> Option<(EntryId, String)> {
+        let (last, length_bytes) = self.state().snapshot?;
+        let path = self.path.join(snapshot_name(last));
+        let what = match locate(&path, None) {
+            Ok(found) if found.len() == length_bytes => return None,
+            Ok(_) => "was truncated or overwritten".to_owned(),
+            Err(Change::Gone) => "is missing".to_owned(),
+            Err(change) => change.to_string(),
+        };
+        Some((last, format!("{} {what}", path.display())))
+    }
+
+    /// The name of the directory's file system, if it is known to be copy-on-write.
+    #[cfg(target_os = "linux")]
+    pub(crate) fn copy_on_write_file_system(&self) -> Option<&'static str> {
+        // The type of the magic number differs between platforms.
+        match i128::from(nix::sys::statfs::fstatfs(&self.directory).ok()?.filesystem_type().0) as u32 {
+            0x9123_683E => Some("btrfs"),
+            0x2FC1_2FC1 => Some("ZFS"),
+            0xCA45_1A4E => Some("bcachefs"),
+            _ => None,
+        }
+    }
+
+    /// File systems are identified only on Linux.
+    #[cfg(not(target_os = "linux"))]
+    pub(crate) fn copy_on_write_file_system(&self) -> Option<&'static str> {
+        None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{env, fs, process};
+
+    use crate::server::node::storage::disk::Directory;
+
+    #[test]
+    fn a_dropped_directory_is_unlocked_although_a_forked_child_has_its_descriptor() {
+        let path = env::temp_dir().join(format!("dkv-forked-lock-{}", process::id()));
+        let directory = Directory::take(&path).expect("the directory is new");
+        // A duplicate shares the lock, as the descriptor in a forked child does.
+        let tracker = directory.tracker.as_ref().expect("the directory is locked");
+        let _in_child = tracker.lock.try_clone().expect("a descriptor is free");
+        Directory::take(&path).expect_err("the directory is in use");
+        drop(directory);
+        Directory::take(&path).expect("the directory is free");
+        fs::remove_dir_all(path).expect("the directory exists");
+    }
+}

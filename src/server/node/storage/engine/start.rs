@@ -1,0 +1,297 @@
+//! The files of a start. [`store`] decides which state a member starts from, and which stores it removes.
+
+use std::io;
+use std::sync::Arc;
+
+use super::options::{EngineKind, Options};
+use super::shared::SharedEngine;
+use super::store::REMEDY;
+use super::stored::StoredEngine;
+use super::stores::Stores;
+use crate::core::checkpoint::{Shipped, is_checkpoint};
+use crate::core::kv::{SESSION_TTL_ENTRIES, View};
+use crate::core::machine::{Level, Snapshot, read_level};
+use crate::core::raft::{Bytes, Durable, Index, SnapshotMeta};
+use crate::core::storage::store::{self, Engine, Header, Listed, Opened, Problem, Refusal, Search};
+use crate::server::node::error::ServerError;
+use crate::server::node::storage::backup;
+use crate::server::node::storage::corruption::{GO_ON_WITHOUT, system_remedy};
+use crate::server::node::storage::disk::any::AnyDisk;
+use crate::server::node::storage::disk::{Directory, Disk, is_full};
+use crate::server::node::storage::layout::{UNFINISHED_NAMES, image_end, image_name, snapshot_end, store_of};
+use crate::server::node::storage::snapshots::Snapshots;
+
+/// The name of a store or an image.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Name(pub(super) String);
+
+impl Name {
+    fn kind(&self) -> EngineKind {
+        store_of(&self.0).map_or(EngineKind::Memory, |(_, kind)| kind)
+    }
+}
+
+/// The stores and images of a directory.
+pub(super) struct Files<'a>(pub(super) &'a Arc<Stores>);
+
+impl Files<'_> {
+    /// Opens a store or an image, unless it is incomplete.
+    fn try_open(&self, name: &Name) -> io::Result<Option<(StoredEngine, Header)>> {
+        let Files(stores) = self;
+        let (found, origin) = if name.kind() == EngineKind::Memory {
+            let image = backup::read(&stores.disk.open(&name.0)?)?;
+            (StoredEngine::new(stores, image.state, None), None)
+        } else if let Some((found, origin)) = StoredEngine::of_store(stores, &name.0, name.kind())? {
+            (found, Some(origin))
+        } else {
+            return Ok(None);
+        };
+        let header = Header {
+            applied: found.position().applied,
+            was_live: origin.is_some_and(|origin| origin.was_live),
+            is_of_this_log: origin.is_none_or(|origin| origin.log == stores.log),
+            size_bytes: found.engine.size_bytes(),
+        };
+        Ok(Some((found, header)))
+    }
+}
+
+impl store::Stores for Files<'_> {
+    type Name = Name;
+    type Store = StoredEngine;
+    type Error = ServerError;
+
+    fn list(&self) -> Result<Vec<Listed<Name>>, ServerError> {
+        let mut names = self.0.disk.names()?;
+        names.retain(|name| store_of(name).is_some() || image_end(name).is_some());
+        let describe = |name: Name| Listed {
+            is_configured: name.kind() == self.0.options.kind,
+            image_end: image_end(&name.0),
+            name,
+        };
+        Ok(names.into_iter().map(Name).map(describe).collect())
+    }
+
+    fn open(&self, name: &Name) -> Opened<StoredEngine, ServerError> {
+        let error = match self.try_open(name) {
+            Ok(Some((found, header))) => return Opened::Complete(found, header),
+            Ok(None) => return Opened::Incomplete,
+            Err(error) => error,
+        };
+        let problem = format!("cannot open {}: {}", name.0, cause(&error));
+        let remedy = system_remedy(&problem).or(match error.kind() {
+            io::ErrorKind::InvalidInput if self.0.options.direct_io => Some("Omit --direct-io"),
+            io::ErrorKind::WouldBlock => Some("Stop the process that uses it"),
+            _ => None,
+        });
+        match remedy {
+            Some(remedy) => {
+                Opened::Unavailable(io::Error::new(error.kind(), format!("{problem}. {remedy}")).into())
+            }
+            None => Opened::Damaged(io::Error::other(problem).into()),
+        }
+    }
+}
+
+impl store::StoresMut for Files<'_> {
+    fn name_of(&self, engine: &StoredEngine) -> Option<Name> {
+        Some(Name(match &engine.writer {
+            Some(writer) => writer.name().to_owned(),
+            None => image_name(engine.position().applied),
+        }))
+    }
+
+    fn convert(&mut self, name: &Name, found: StoredEngine) -> Result<StoredEngine, ServerError> {
+        let old = &found.engine;
+        let kind = name.kind();
+        let wanted = self.0.options.kind;
+        tracing::info!(
+            "converting the store from {kind} to {wanted}: {} keys, {} MiB",
+            old.key_count(),
+            old.size_bytes() >> 20
+        );
+        let explain = |error: io::Error| {
+            if !is_full(&error) {
+                return error;
+            }
+            let remedy = format!(
+                "The {kind} store is unchanged. Free space for a second copy, or start with --engine {kind}"
+            );
+            io::Error::new(error.kind(), format!("cannot convert the store to {wanted}: {error}. {remedy}"))
+        };
+        let mut new = StoredEngine::of_view(self.0, old).map_err(explain)?;
+        new.secure().map_err(explain)?;
+        tracing::info!("converted the store to {wanted}");
+        Ok(new)
+    }
+
+    fn build(&mut self, snapshot: Option<&SnapshotMeta>) -> Result<StoredEngine, ServerError> {
+        let Files(stores) = self;
+        let Some(snapshot) = snapshot else {
+            let mut empty = StoredEngine::create(stores)?;
+            empty.flush()?;
+            return Ok(empty);
+        };
+        if stores.options.is_on_disk() {
+            let kind = stores.options.kind;
+            tracing::info!("building the {kind} store from a snapshot of {} MiB", snapshot.size_bytes >> 20);
+        }
+        load(stores, &Snapshots::new(&stores.disk), snapshot)
+    }
+
+    fn verify(&mut self, snapshot: &SnapshotMeta) -> Result<(), ServerError> {
+        let verified = Snapshots::new(&self.0.disk).verify(snapshot);
+        verified.map(drop).map_err(|source| ServerError::Snapshot { last: snapshot.last, source })
+    }
+
+    fn record_engine(&mut self) -> Result<(), ServerError> {
+        Ok(self.0.create().map(drop)?)
+    }
+
+    fn remove(&mut self, name: &Name) -> Result<(), ServerError> {
+        Ok(self.0.disk.remove(&name.0)?)
+    }
+
+    fn remove_snapshots_after(&mut self, index: Index) -> Result<(), ServerError> {
+        for name in self.0.disk.names()? {
+            if snapshot_end(&name).is_some_and(|end| end.index > index) {
+                self.0.disk.remove(&name)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn describe(problems: &[Problem<Name, ServerError>]) -> String {
+    let texts = problems.iter().map(|problem| match problem {
+        Problem::Behind(Name(name), last) => format!("{name} ends at entry {last}"),
+        Problem::Damaged(error) => error.to_string(),
+    });
+    Vec::from_iter(texts).join("; ")
+}
+
+/// The error if a checkpoint has no store.
+fn missing(problems: &[Problem<Name, ServerError>], checkpoint: &SnapshotMeta) -> io::Error {
+    let cause = if problems.is_empty() { "the store is missing".to_owned() } else { describe(problems) };
+    let reason = format!(
+        "{cause}. The log cannot rebuild it, because it starts after entry {}. Nothing was changed. {REMEDY}",
+        checkpoint.last
+    );
+    io::Error::new(io::ErrorKind::InvalidData, reason)
+}
+
+/// The message of an error without the remedy.
+pub(crate) fn cause(error: &io::Error) -> String {
+    let message = error.to_string();
+    message.replace(&format!(". {}", system_remedy(&message).unwrap_or(REMEDY)), "")
+}
+
+/// A new engine with the content of a snapshot file.
+pub(crate) fn load<D: Disk>(
+    stores: &Arc<Stores>,
+    files: &Snapshots<D>,
+    snapshot: &SnapshotMeta,
+) -> Result<StoredEngine, ServerError> {
+    // The level follows the keys, but decides where a store puts their values.
+    let level = if stores.options.is_on_disk() {
+        files.load(snapshot, |more| read_level(more))
+    } else {
+        Ok(Level::FIRST)
+    };
+    let loaded =
+        level.and_then(|level| files.load(snapshot, |more| StoredEngine::of_snapshot(stores, level, more)));
+    loaded.map_err(|source| ServerError::Snapshot { last: snapshot.last, source })
+}
+
+/// Opens the configured engine at or after the log's snapshot, and removes all other stores.
+///
+/// # Errors
+/// The state is missing or damaged, or would exceed `quota_bytes` in memory.
+pub(crate) fn open(
+    stores: &Arc<Stores>,
+    log: &Durable<Bytes>,
+    quota_bytes: u64,
+) -> Result<StoredEngine, ServerError> {
+    // The member may have stopped on a full disk, so this comes before anything needs space.
+    remove_unfinished(&stores.disk)?;
+    let engine = if stores.options.is_on_disk() { Engine::OnDisk } else { Engine::InMemory(quota_bytes) };
+    store::open(&mut Files(stores), log, engine).map_err(|refusal| match refusal {
+        Refusal::Failed(error) => error,
+        Refusal::Missing(problems) => missing(&problems, &log.snapshot).into(),
+        Refusal::LogIsShort(applied) => {
+            let last = log.last();
+            let reason = format!(
+                "the log ends at entry {last}, but the store has entry {applied}. Nothing was changed. {GO_ON_WITHOUT}"
+            );
+            io::Error::new(io::ErrorKind::InvalidData, reason).into()
+        }
+        Refusal::TooLarge(name, size_bytes) => {
+            let kind = name.kind();
+            let reason = format!(
+                "the {kind} store holds {size_bytes} bytes, more than the quota of {quota_bytes} bytes for the memory \
+                 engine. Nothing was changed. Start with --engine {kind}, or raise --quota-backend-bytes"
+            );
+            io::Error::other(reason).into()
+        }
+    })
+}
+
+/// Removes the files that a crash has left unfinished. One that stays only takes space, so the start goes on.
+fn remove_unfinished(disk: &AnyDisk) -> io::Result<()> {
+    for name in disk.names()?.into_iter().filter(|name| UNFINISHED_NAMES.contains(&name.as_str())) {
+        if let Err(error) = disk.remove(&name) {
+            tracing::warn!("cannot remove the unfinished file {name}: {error}");
+        }
+    }
+    Ok(())
+}
+
+/// Records the engine in a directory without a store, by an incomplete one. The next start replaces that.
+pub(crate) fn record_engine(disk: Directory, kind: EngineKind) -> io::Result<()> {
+    let stores = Stores::new(AnyDisk::new(disk), Options::new(kind), 0)?;
+    if stores.options.is_on_disk() { stores.create().map(drop) } else { Ok(()) }
+}
+
+/// Reads the state at or after the log's snapshot, for a tool. The member must not be running. The state may be
+/// beyond a log that has lost its end.
+///
+/// # Errors
+/// The state is missing or damaged.
+pub(crate) fn inspect<D: Disk>(
+    disk: &D,
+    log_id: u64,
+    log: &Durable<Bytes>,
+) -> Result<SharedEngine, ServerError> {
+    let snapshot = &log.snapshot;
+    if !is_checkpoint(snapshot) {
+        let mut engine = SharedEngine::new(SESSION_TTL_ENTRIES);
+        if snapshot.last.index > Index::ZERO {
+            let content = Snapshots::new(disk).load(snapshot, |more| Snapshot::read(more));
+            let content = content.map_err(|source| ServerError::Snapshot { last: snapshot.last, source })?;
+            content.install::<crate::core::machine::Shipped>(&mut engine).map_err(io::Error::from)?;
+        }
+        return Ok(engine);
+    }
+    Ok(inspect_store(disk, log_id, log)?.expect("a checkpoint without a store is an error"))
+}
+
+/// Opens the store or image that the member would start from, for a tool. The member must not be running. Returns `None`
+/// if there is none, and the member would build one from its snapshot file and its log.
+pub(crate) fn inspect_store(
+    disk: &impl Disk,
+    log_id: u64,
+    log: &Durable<Bytes>,
+) -> io::Result<Option<SharedEngine>> {
+    let path =
+        disk.path().ok_or_else(|| io::Error::other("a store can be inspected only in a local directory"))?;
+    let stores =
+        Stores::new(AnyDisk::new(Directory::look_at(&path)?), Options::new(EngineKind::Redb), log_id)?;
+    let stores = Arc::new(stores.read_only());
+    let Search { chosen, problems } = store::search::<Shipped, _>(&Files(&stores), log)?;
+    let is_damaged = problems.iter().any(|problem| matches!(problem, Problem::Damaged(_)));
+    match chosen {
+        None if is_checkpoint(&log.snapshot) => Err(missing(&problems, &log.snapshot)),
+        None if is_damaged => Err(io::Error::other(describe(&problems))),
+        chosen => Ok(chosen.map(|chosen| chosen.store.engine)),
+    }
+}

@@ -1,0 +1,99 @@
+//! The stores of one data directory: creates and opens them.
+//!
+//! A store is named `store-NUMBER.redb` or `store-NUMBER.fjall`. Each new store gets a higher number.
+
+use std::io;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use super::blocks::{Blocks, Readers};
+use super::btree::BTree;
+use super::lsm::Lsm;
+use super::monitor::Monitor;
+use super::options::{EngineKind, Options};
+use super::reclaimer::Reclaimer;
+use super::store::{Role, Store, Tree};
+use crate::server::node::storage::disk::any::AnyDisk;
+use crate::server::node::storage::disk::{Disk, create_directory_for_owner};
+use crate::server::node::storage::layout::{store_name, store_of};
+
+pub(crate) struct Stores {
+    pub(crate) disk: AnyDisk,
+    pub(crate) options: Options,
+    pub(crate) monitor: Arc<Monitor>,
+    pub(crate) reclaimer: Arc<Reclaimer>,
+    /// The id of the member's log.
+    pub(super) log: u64,
+    /// Whether a tool inspects the directory. redb's file then stays as it is.
+    is_read_only: bool,
+    last_number: AtomicU64,
+}
+
+impl Stores {
+    pub(crate) fn new(disk: AnyDisk, options: Options, log: u64) -> io::Result<Stores> {
+        let last_number =
+            disk.names()?.iter().filter_map(|name| store_of(name)).map(|(number, _)| number).max();
+        let last_number = AtomicU64::new(last_number.unwrap_or(0));
+        let monitor = Arc::<Monitor>::default();
+        monitor.cache_bytes.store(options.cache_bytes, Ordering::Relaxed);
+        let reclaimer = Arc::new(Reclaimer::new(disk.clone(), Arc::clone(&monitor)));
+        Ok(Stores { disk, options, monitor, reclaimer, log, is_read_only: false, last_number })
+    }
+
+    pub(super) fn read_only(self) -> Stores {
+        Stores { is_read_only: true, ..self }
+    }
+
+    /// Creates an empty store, whose name is durable.
+    pub(super) fn create(&self) -> io::Result<Arc<Store>> {
+        let name = store_name(self.last_number.fetch_add(1, Ordering::Relaxed) + 1, self.options.kind);
+        let create = || {
+            match self.options.kind {
+                EngineKind::Fjall => create_directory_for_owner(&self.path_of(&name)?)?,
+                _ => drop(self.disk.create(&name)?),
+            }
+            self.disk.sync_names()?;
+            self.open(&name, self.options.kind)
+        };
+        create().map_err(|error| {
+            drop(self.disk.remove(&name));
+            io::Error::new(error.kind(), format!("cannot create {name}: {error}"))
+        })
+    }
+
+    pub(super) fn open(&self, name: &str, kind: EngineKind) -> io::Result<Arc<Store>> {
+        let monitor = Arc::clone(&self.monitor);
+        let cache_bytes = monitor.cache_bytes.load(Ordering::Relaxed);
+        let role = Arc::new(Role {
+            name: name.to_owned(),
+            monitor,
+            reclaimer: Arc::downgrade(&self.reclaimer),
+            is_live: false.into(),
+            is_closed: false.into(),
+            failure: OnceLock::new(),
+        });
+        let tree: Box<dyn Tree> = if kind == EngineKind::Fjall {
+            Box::new(Lsm::open(
+                self.path_of(name)?,
+                Arc::clone(&role),
+                Options { cache_bytes, ..self.options },
+            )?)
+        } else {
+            let open =
+                || if self.options.direct_io { self.disk.open_direct(name) } else { self.disk.open(name) };
+            let readers = Readers::open(open)?;
+            let writer = (!self.is_read_only).then(open).transpose()?;
+            Box::new(BTree::open(
+                Blocks::new(Arc::clone(&role), readers, writer, self.options.direct_io)?,
+                cache_bytes,
+            )?)
+        };
+        Ok(Arc::new(Store { tree, role }))
+    }
+
+    fn path_of(&self, name: &str) -> io::Result<std::path::PathBuf> {
+        let unsupported =
+            || io::Error::new(io::ErrorKind::Unsupported, "fjall needs a directory of the local file system");
+        Ok(self.disk.path().ok_or_else(unsupported)?.join(name))
+    }
+}

@@ -1,0 +1,250 @@
+//! The incoming connections of one group: handshakes, admission, RPCs, and the packets of admitted peers.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use tokio::io::AsyncReadExt;
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use super::gate::{Gate, Greeting, wait_until_outdated};
+use super::port::{PeerPort, Visit};
+use crate::core::codec::from_bytes;
+use crate::core::host::admission::{LogPosition, PEERS_MAX};
+use crate::core::host::{Input, Packet, PeerLevels};
+use crate::core::raft::NodeId;
+use crate::server::handoff::{Publisher, Refused, Sender, watch};
+use crate::server::node::membership::admission::{self, Command};
+use crate::server::node::membership::wait_for_removal;
+use crate::server::node::metrics::Metrics;
+use crate::server::node::metrics::slowness::Part;
+use crate::server::node::monitor::report::Reporter;
+use crate::server::node::transport::addresses::Advertised;
+use crate::server::node::transport::frame::{FRAME_HEADER_BYTES, Frame, FrameReader, position};
+use crate::server::node::transport::handshake::{HANDSHAKE_TIMEOUT, Hello, readable_level};
+use crate::server::node::transport::links::Incoming;
+use crate::server::node::transport::opening::{HANDSHAKES_MAX, Opening};
+use crate::server::node::transport::peers::Lane;
+use crate::server::node::transport::{gossip, inquiries, requests, rpc};
+use crate::server::tls::Stream;
+
+/// The largest frame on the lanes for control and entries: an append of several entries, or one entry of the largest request.
+const PACKET_BYTES_MAX: usize = 16 << 20;
+
+/// The largest frame on the bulk lane. The reply to a forwarded delete can hold all deleted values.
+const BULK_BYTES_MAX: usize = 1 << 30;
+
+/// The time to receive a frame of at least this size shows how fast its link is.
+const TIMED_BYTES_MIN: usize = 16 << 10;
+
+/// How long an RPC may take. It may have to wait for an election.
+const RPC_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// How long a connection pauses when the queue of the event loop is full.
+const FULL_QUEUE_PAUSE: Duration = Duration::from_millis(1);
+
+/// How many connections may carry packets at once. A peer that was cut off reconnects before this end notices.
+const RECEIVERS_MAX: usize = 6 * PEERS_MAX;
+
+/// What the incoming connections of a member share.
+pub(super) struct Acceptor {
+    pub(super) gate: Gate,
+    pub(super) incoming: Sender<Packet>,
+    pub(super) peer_levels: Sender<(NodeId, PeerLevels)>,
+    pub(super) gossip: mpsc::Sender<Vec<u8>>,
+    pub(super) port: PeerPort,
+    pub(super) metrics: Arc<Metrics>,
+    /// Starts when a peer first asks for the status, because it has a thread.
+    pub(super) reporter: OnceLock<Reporter>,
+}
+
+/// The connection of an admitted peer.
+struct Connection {
+    hello: Hello,
+    /// The highest protocol version of the peer.
+    version: u16,
+    advertised: String,
+    /// Takes the positions that the peer acknowledges.
+    acknowledged: Publisher<LogPosition, ()>,
+    stream: Stream,
+}
+
+fn invalid() -> io::Error {
+    io::ErrorKind::InvalidData.into()
+}
+
+impl Acceptor {
+    /// Takes the group's connections from the peer port, and publishes the addresses that peers advertise.
+    pub(super) async fn run(
+        self,
+        mut connections: mpsc::Receiver<Visit>,
+        mut publisher: Publisher<u64, Advertised>,
+    ) {
+        let mut advertised = BTreeMap::new();
+        let mut version = 0;
+        let mut connected = BTreeSet::new();
+        let acceptor = Arc::new(self);
+        let mut handshakes = JoinSet::new();
+        let mut receivers = JoinSet::new();
+        loop {
+            tokio::select! {
+                opened = connections.recv() => match opened {
+                    Some(visit) if handshakes.len() < HANDSHAKES_MAX => {
+                        handshakes.spawn(Arc::clone(&acceptor).open(visit));
+                    }
+                    Some(_closed) => {}
+                    None => return,
+                },
+                Some(opened) = handshakes.join_next() => {
+                    let Ok(Ok(Some(connection))) = opened else { continue };
+                    let peer = connection.hello.claim.from;
+                    let address = &connection.advertised;
+                    if advertised.insert(peer, address.clone()).as_ref() != Some(address) {
+                        version += 1;
+                        publisher.publish(version, Arc::new(advertised.clone()));
+                    }
+                    let lane = connection.hello.lane;
+                    if matches!(lane, Lane::Control | Lane::Entries) && !connected.insert((peer, lane)) {
+                        acceptor.gate.client.notify(Input::Reconnected(peer));
+                    }
+                    while receivers.try_join_next().is_some() {}
+                    if receivers.len() < RECEIVERS_MAX {
+                        receivers.spawn(Arc::clone(&acceptor).receive(connection));
+                    }
+                }
+            }
+        }
+    }
+
+    /// Serves a connection until it is ready for packets. Returns nothing if it carried an RPC.
+    async fn open(self: Arc<Self>, visit: Visit) -> io::Result<Option<Connection>> {
+        let Acceptor { gate, port, .. } = &*self;
+        let server = rpc::Server {
+            identity: gate.own,
+            client: &gate.client,
+            is_sharded: port.calls.is_some(),
+            tokens: &port.tokens,
+            links: &port.links,
+            dialers: &port.dialers,
+            remover: &port.remover,
+        };
+        match visit {
+            Visit::New(incoming, Opening::Hello(greeting)) if greeting.hello.lane == Lane::Request => {
+                let (admitted, request) =
+                    timeout(HANDSHAKE_TIMEOUT, gate.admit(incoming, &greeting)).await??;
+                port.deliver(gate.own.cluster, admitted, request);
+            }
+            Visit::New(incoming, Opening::Hello(greeting)) => {
+                return timeout(HANDSHAKE_TIMEOUT, self.enter(incoming, greeting)).await?.map(Some);
+            }
+            Visit::New(incoming, Opening::Unproven(request)) => {
+                port.deliver(gate.own.cluster, gate.admit_unproven(incoming, &request)?, request);
+            }
+            Visit::New(incoming, Opening::Inquiry(inquiry)) => {
+                timeout(RPC_TIMEOUT, inquiries::serve(incoming, inquiry, server, &gate.admission)).await??;
+            }
+            Visit::Admitted(admitted, request) => {
+                timeout(RPC_TIMEOUT, requests::serve(admitted, request, server, &self.reporter)).await??;
+            }
+        }
+        Ok(None)
+    }
+
+    /// Answers the handshake of a lane for packets. A peer that only probes closes the connection after the verdict, and
+    /// leaves no trace. One that goes on to send its address is recorded before its first packet is read.
+    async fn enter(&self, mut incoming: Incoming, greeting: Greeting) -> io::Result<Connection> {
+        let permit = self.gate.answer(&mut incoming, &greeting).await?;
+        let mut stream = incoming.stream;
+        let hello = greeting.hello;
+        let claim = &hello.claim;
+        let mut advertised = vec![0; usize::from(stream.read_u16_le().await?)];
+        stream.read_exact(&mut advertised).await?;
+        let (acknowledged, positions) = watch(LogPosition::default(), ());
+        // The other lanes carry no acknowledgements.
+        let positions = Some(positions).filter(|_| hello.lane == Lane::Control);
+        let enter = |responder| Command::Enter(claim.clone(), permit, positions, responder);
+        if admission::ask(&self.gate.admission, enter).await != Some(true) {
+            return Err(io::ErrorKind::ConnectionRefused.into());
+        }
+        let version = *greeting.versions.end();
+        let levels = PeerLevels { agreed: hello.max_level, readable: readable_level(version) };
+        self.peer_levels.push((claim.from, levels)).ok();
+        Ok(Connection {
+            hello,
+            version,
+            advertised: String::from_utf8_lossy(&advertised).into_owned(),
+            acknowledged,
+            stream,
+        })
+    }
+
+    /// Reads packets until the connection ends, or the peer is removed or outdated. It learns why when it reconnects.
+    async fn receive(self: Arc<Self>, connection: Connection) -> io::Result<()> {
+        let peer = connection.hello.claim.from;
+        let lane = connection.hello.lane;
+        let version = connection.version;
+        let mut was_used = false;
+        let ended = tokio::select! {
+            ended = self.receive_packets(connection, &mut was_used) => ended,
+            () = wait_for_removal(&self.gate.client.published.roster, peer) => Ok(()),
+            () = wait_until_outdated(&self.gate.client, version) => Ok(()),
+        };
+        // A large reply may be lost. A new connection on this lane does not tell, because it may only be an introduction.
+        if lane == Lane::Bulk && was_used {
+            self.gate.client.notify(Input::Reconnected(peer));
+        }
+        ended
+    }
+
+    /// Sets `was_used` once a frame has begun.
+    async fn receive_packets(&self, connection: Connection, was_used: &mut bool) -> io::Result<()> {
+        let Connection { hello, mut acknowledged, stream, .. } = connection;
+        let from = hello.claim.from;
+        let lane = hello.lane;
+        let frame_bytes_max = match lane {
+            Lane::Control | Lane::Entries => PACKET_BYTES_MAX,
+            Lane::Bulk => BULK_BYTES_MAX,
+            Lane::Gossip => gossip::MESSAGE_BYTES_MAX,
+            Lane::Request => unreachable!("`open` passes a request to its handler"),
+        };
+        let traffic = self.metrics.traffic_with(from);
+        let mut frames = FrameReader::new(stream, frame_bytes_max);
+        let mut highest = LogPosition::default();
+        let mut acknowledge = |position| {
+            if position > highest {
+                highest = position;
+                acknowledged.advance(position);
+            }
+        };
+        loop {
+            let Frame { content, delay } = frames.next(was_used).await?;
+            if lane == Lane::Entries && content.len() >= TIMED_BYTES_MIN {
+                self.metrics.slowness.add(Part::Link(from), delay);
+            }
+            if lane == Lane::Gossip {
+                drop(self.gossip.try_send(content.to_vec()));
+                continue;
+            }
+            traffic.received_bytes.add((FRAME_HEADER_BYTES + content.len()) as u64);
+            if let Some(position) = position(content) {
+                acknowledge(position);
+                continue;
+            }
+            let mut packet: Packet = from_bytes(content)?;
+            if packet.from() != from || packet.to() != self.gate.own.member {
+                return Err(invalid());
+            }
+            if let Packet::Raft { envelope, .. } = &packet {
+                acknowledge(LogPosition::of_sender(envelope));
+            }
+            // The forwards of many followers can fill the queue. They then wait at their senders.
+            while let Err(Refused::Full(refused)) = self.incoming.push(packet) {
+                packet = refused;
+                sleep(FULL_QUEUE_PAUSE).await;
+            }
+        }
+    }
+}
