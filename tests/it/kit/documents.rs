@@ -28,7 +28,7 @@ pub(crate) fn dump(document: &str, name: &str) -> Vec<u8> {
 
 /// The lines of a recipe, without the indentation that it has in a list.
 pub(crate) fn recipe(name: &str) -> String {
-    let pages = ["deploy", "members", "backups", "recovery", "kubernetes", "pods"];
+    let pages = ["deploy", "members", "backups", "recovery", "kubernetes", "pods", "upgrades"];
     let text = pages.map(|page| read(&format!("docs/operate/{page}.md"))).concat();
     let (_, rest) =
         text.split_once(&format!("<!-- recipe: {name} -->\n")).expect("the manual has the recipe");
