@@ -7,6 +7,7 @@ use std::process::ExitCode;
 
 use crate::cli::certificates::{AUTHORITY, CLIENTS, DAYS, Holder, file, make, of_clients, settings};
 use crate::cli::output::{FAILED, USAGE, fail, print};
+use crate::server::node::durations::{Unit, time_in};
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Arguments {
@@ -18,7 +19,7 @@ pub(super) struct Arguments {
     #[arg(long, value_name = "DIRECTORY", default_value = "certs")]
     directory: PathBuf,
     /// Validity period of member and client certificates
-    #[arg(long, value_name = "DAYS", default_value_t = DAYS, value_parser = clap::value_parser!(u32).range(1..=3650))]
+    #[arg(long, value_name = "DAYS", default_value_t = DAYS, value_parser = time_in::<u32>(Unit::DAYS, 1..=3650))]
     days: u32,
 }
 

@@ -9,6 +9,7 @@ use crate::cli::output::{FAILED, fail, print};
 use crate::cli::renewal::Renewals;
 use crate::cli::request::{HexLease, RequestOptions, TextOrBytes, block_on, key_line, revision, run};
 use crate::server::client::{ClientError, Failover, submit};
+use crate::server::node::durations::{Unit, time_in};
 use crate::server::proto::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse,
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, method,
@@ -24,8 +25,8 @@ pub(super) struct Arguments {
 enum Command {
     /// Create a lease and print its id
     Grant {
-        /// Time to live in seconds; the cluster may grant more
-        #[arg(value_parser = clap::value_parser!(i64).range(1..))]
+        /// Time to live, in seconds or as a duration such as 5m; the cluster may grant more
+        #[arg(value_parser = time_in::<i64>(Unit::SECONDS, 1..=i64::MAX))]
         ttl: i64,
         #[command(flatten)]
         options: RequestOptions,

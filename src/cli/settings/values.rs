@@ -146,3 +146,43 @@ fn nanoseconds(text: &str) -> Option<i128> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::ffi::OsString;
+    use std::{env, fs, process};
+
+    use crate::cli::settings::{Program, complete};
+    use crate::server::embed::Config;
+
+    #[derive(clap::Args, Debug)]
+    struct Serve {
+        #[command(flatten)]
+        member: Config,
+        #[arg(long)]
+        config_file: Option<String>,
+    }
+
+    #[test]
+    fn every_source_takes_a_timeout_as_a_duration() {
+        let path = env::temp_dir().join(format!("dkv-timeouts-{}", process::id()));
+        for (flag, variable, file) in [
+            ("--election-timeout=2s", "UNUSED", ""),
+            ("--election-timeout=2000", "UNUSED", ""),
+            ("--", "DKV_ELECTION_TIMEOUT", ""),
+            ("--", "ETCD_ELECTION_TIMEOUT", ""),
+            ("--", "UNUSED", "election-timeout = '2s'"),
+            ("--", "UNUSED", "election-timeout = 2000"),
+            ("--", "UNUSED", "election-timeout: 2s"),
+            ("--", "UNUSED", "election-timeout: 2000"),
+        ] {
+            fs::write(&path, file).expect("the directory is writable");
+            let flags: [OsString; 3] = [flag.into(), "--config-file".into(), path.clone().into()];
+            let variables = vec![(variable.into(), "2s".into())];
+            let (serve, ..) = complete::<Serve>(Program::Dkv, &flags, variables).expect("the value is valid");
+            let member = format!("{:?}", serve.member);
+            assert!(member.contains("election_timeout: 2000,"), "{flag} {variable} {file}");
+        }
+        fs::remove_file(&path).expect("the file exists");
+    }
+}

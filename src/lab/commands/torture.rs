@@ -14,7 +14,7 @@ use crate::lab::torture::{self, INTERRUPTED, Kind, Layout, Options, Spares, Summ
 use crate::server::embed::config::engine;
 use crate::server::embed::config::engine::size_in;
 use crate::server::node::EngineKind;
-use crate::server::node::durations::parse_duration;
+use crate::server::node::durations::{Unit, parse_duration, time_in};
 
 /// The exit status of a harness failure.
 const HARNESS: u8 = 3;
@@ -57,7 +57,7 @@ pub(crate) struct Arguments {
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..=4), conflicts_with = "upgrade_from")]
     spares: Option<u8>,
     /// The cluster's dead-after setting, with --spares
-    #[arg(long, value_name = "SECONDS", default_value_t = 6, value_parser = clap::value_parser!(u64).range(3..=60),
+    #[arg(long, value_name = "SECONDS", default_value_t = 6, value_parser = time_in::<u64>(Unit::SECONDS, 3..=60),
         requires = "spares")]
     dead_after: u64,
     /// Transport between the members; with quic they cannot fall back to TCP

@@ -22,6 +22,7 @@ use crate::cli::request::{HexLease, RequestOptions, TextOrBytes, block_on, key_l
 use crate::server::client::{
     ClientError, Endpoints, Failover, call, request_timeout, requiring_leader, submit,
 };
+use crate::server::node::durations::{Unit, time_in};
 use crate::server::proto::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseRevokeRequest, LeaseRevokeResponse, LockRequest,
     LockResponse, RangeRequest, RangeResponse, method,
@@ -44,7 +45,7 @@ pub(super) struct Arguments {
     /// Command to run while the lock is held; put `--` before it if it has flags
     command: Vec<OsString>,
     /// For how long the lock outlives a holder that has crashed
-    #[arg(long, value_name = "SECONDS", default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, value_name = "SECONDS", default_value_t = 10, value_parser = time_in::<u32>(Unit::SECONDS, 1..=u32::MAX))]
     ttl: u32,
     /// Fail if the lock is not acquired within this time [default: no limit]
     #[arg(long, value_name = "DURATION", value_parser = time_limit)]

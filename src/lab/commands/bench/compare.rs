@@ -17,6 +17,7 @@ use crate::server::api::Workers;
 use crate::server::embed::config;
 use crate::server::embed::config::engine::size_in;
 use crate::server::node::EngineKind;
+use crate::server::node::durations::{Unit, time_in};
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Arguments {
@@ -40,7 +41,7 @@ pub(super) struct Arguments {
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=100))]
     rounds: u16,
     /// Duration of each load, for each system in each round
-    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=3600))]
+    #[arg(long, default_value_t = 5, value_parser = time_in::<u64>(Unit::SECONDS, 1..=3600))]
     seconds: u64,
     /// Size of each value, in bytes
     #[arg(long, default_value_t = 256, value_parser = size_in::<u32>(0..=1_000_000))]

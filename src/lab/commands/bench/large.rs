@@ -15,6 +15,7 @@ use crate::lab::bench::large::{
 use crate::lab::bench::{Error, System};
 use crate::server::embed::config::engine::{cache_size, engine, size, size_in};
 use crate::server::node::EngineKind;
+use crate::server::node::durations::{Unit, time_in};
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Arguments {
@@ -43,7 +44,7 @@ pub(super) struct Arguments {
     #[arg(long, value_name = "SIZE", default_value = "64MiB", value_parser = cache_size)]
     cache_bytes: u64,
     /// Duration of the phase update
-    #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..=3600))]
+    #[arg(long, default_value_t = 20, value_parser = time_in::<u64>(Unit::SECONDS, 1..=3600))]
     update_seconds: u64,
     /// Puts per second while the second member catches up
     #[arg(long, default_value_t = 500, value_parser = clap::value_parser!(u32).range(1..=100_000))]
@@ -52,7 +53,7 @@ pub(super) struct Arguments {
     #[arg(long, value_name = "SIZE", default_value = "4MiB", value_parser = delete_size)]
     delete_bytes: u64,
     /// The disk space has settled when it has not changed for this long; also the longest wait for background work after a phase
-    #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..=3600))]
+    #[arg(long, default_value_t = 20, value_parser = time_in::<u64>(Unit::SECONDS, 1..=3600))]
     settle_seconds: u64,
     /// Phases to run
     #[arg(

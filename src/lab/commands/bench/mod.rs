@@ -29,6 +29,7 @@ use crate::server::client::Endpoints;
 use crate::server::embed::config;
 use crate::server::embed::config::engine::size_in;
 use crate::server::node::EngineKind;
+use crate::server::node::durations::{Unit, time_in};
 
 /// The exit status after Ctrl-C.
 const INTERRUPTED: u8 = 130;
@@ -88,7 +89,7 @@ enum Command {
 #[derive(clap::Args, Debug)]
 struct TransportsArguments {
     /// Duration of each of the three rounds of each transport
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=3600))]
+    #[arg(long, default_value_t = 3, value_parser = time_in::<u64>(Unit::SECONDS, 1..=3600))]
     seconds: u64,
     #[command(flatten)]
     local: LocalArguments,
@@ -103,7 +104,7 @@ struct LoadArguments {
     #[arg(long, value_enum, default_value_t = Connections::Shared)]
     connections: Connections,
     /// Duration of the measurement
-    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=3600))]
+    #[arg(long, default_value_t = 10, value_parser = time_in::<u64>(Unit::SECONDS, 1..=3600))]
     seconds: u64,
     /// Size of each value, in bytes
     #[arg(long, default_value_t = 256, value_parser = size_in::<u32>(0..=1_000_000))]
@@ -192,10 +193,10 @@ struct LeasesArguments {
     #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u16).range(1..=500))]
     streams: u16,
     /// TTL in seconds; a lease is renewed three times per TTL
-    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u16).range(2..=3600))]
+    #[arg(long, default_value_t = 10, value_parser = time_in::<u16>(Unit::SECONDS, 2..=3600))]
     ttl: u16,
     /// Duration of the measurement
-    #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..=3600))]
+    #[arg(long, default_value_t = 20, value_parser = time_in::<u64>(Unit::SECONDS, 1..=3600))]
     seconds: u64,
     #[command(flatten)]
     local: LocalArguments,

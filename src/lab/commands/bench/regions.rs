@@ -13,6 +13,7 @@ use crate::lab::bench::Error;
 use crate::lab::bench::engine::{Figure, rounded};
 use crate::lab::bench::regions::{self, Part, REGIONS, Settings, Target, latency};
 use crate::lab::mesh::RoundTrips;
+use crate::server::node::durations::{Unit, time_in};
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Arguments {
@@ -32,10 +33,10 @@ pub(super) struct Arguments {
     #[arg(long, default_value_t = 2000, value_parser = clap::value_parser!(u32).range(3..=20_000))]
     rate: u32,
     /// Duration of the parts lease and lag
-    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=60))]
+    #[arg(long, default_value_t = 10, value_parser = time_in::<u64>(Unit::SECONDS, 1..=60))]
     seconds: u64,
     /// Duration of the partition
-    #[arg(long, value_name = "SECONDS", default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..=600))]
+    #[arg(long, value_name = "SECONDS", default_value_t = 60, value_parser = time_in::<u64>(Unit::SECONDS, 1..=600))]
     partition_seconds: u64,
     /// Number of distinct keys that are written during the partition
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]

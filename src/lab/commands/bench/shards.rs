@@ -6,11 +6,12 @@ use super::LocalArguments;
 use crate::cli::output::json;
 use crate::lab::bench::shards::{self, Costs, GROUPS, HOT_CLIENTS, IDLE_GROUPS, Size};
 use crate::lab::bench::{Error, MEMBERS};
+use crate::server::node::durations::{Unit, time_in};
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Arguments {
     /// Duration of each load
-    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=3600))]
+    #[arg(long, default_value_t = 5, value_parser = time_in::<u64>(Unit::SECONDS, 1..=3600))]
     seconds: u64,
     #[command(flatten)]
     local: LocalArguments,

@@ -11,7 +11,7 @@ use clap::builder::{BoolishValueParser, RangedU64ValueParser};
 use super::engine::size_in;
 use crate::core::kv::check::TXN_OPS_CEILING;
 use crate::server::api::{Jwt, Options, RequestLimits, Workers};
-use crate::server::node::durations::parse_duration;
+use crate::server::node::durations::{Unit, parse_duration, time_in};
 use crate::server::proto::EtcdVersion;
 
 const DEFAULT: RequestLimits = RequestLimits::DEFAULT;
@@ -45,8 +45,8 @@ pub(crate) struct ApiFlags {
     /// Kind of authentication tokens: simple, or jwt,sign-method=METHOD,priv-key=FILE
     #[arg(long, value_name = "KIND", default_value = "simple", value_parser = token_kind)]
     auth_token: TokenKind,
-    /// Lifetime of a simple authentication token, in seconds
-    #[arg(long, value_name = "SECONDS", default_value_t = 300, value_parser = clap::value_parser!(u32).range(1..))]
+    /// Lifetime of a simple authentication token, in seconds or as a duration such as 5m
+    #[arg(long, value_name = "SECONDS", default_value_t = 300, value_parser = time_in::<u32>(Unit::SECONDS, 1..=u32::MAX))]
     auth_token_ttl: u32,
     /// Serve the JSON gateway under /v3
     #[arg(long, value_name = "BOOL", action = Set, value_parser = BoolishValueParser::new(), num_args = 0..=1, require_equals = true, default_value = "true", default_missing_value = "true")]

@@ -27,6 +27,7 @@ use self::tls::MemberTls;
 use super::join::JoinFlags;
 use crate::core::machine::Region;
 use crate::core::shard::GROUPS_MAX;
+use crate::server::node::durations::{Unit, time_in};
 use crate::server::node::etcd::layout::member_directory;
 pub(crate) use crate::server::node::transport::token::DEFAULT_TOKEN;
 
@@ -78,11 +79,12 @@ pub(crate) struct Config {
     /// Transport between members; quic needs peer certificates, and falls back to TCP for a peer without it
     #[arg(long, value_name = "TRANSPORT", default_value = "tcp", value_parser = ["tcp", "quic"])]
     pub(super) peer_transport: String,
-    /// Time between the leader's heartbeats, in milliseconds; use the same value on all members
-    #[arg(long, value_name = "MS", default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..=60_000))]
+    /// Time between the leader's heartbeats, in milliseconds or as a duration such as 200ms; use the same value on all members
+    #[arg(long, value_name = "MS", default_value_t = 100, value_parser = time_in::<u64>(Unit::MILLISECONDS, 1..=60_000))]
     pub(super) heartbeat_interval: u64,
-    /// Election timeout, in milliseconds; at least five times --heartbeat-interval; use the same value on all members
-    #[arg(long, value_name = "MS", default_value_t = 1000, value_parser = clap::value_parser!(u64).range(5..=600_000))]
+    /// Election timeout, in milliseconds or as a duration such as 2s; at least five times --heartbeat-interval; use
+    /// the same value on all members
+    #[arg(long, value_name = "MS", default_value_t = 1000, value_parser = time_in::<u64>(Unit::MILLISECONDS, 5..=600_000))]
     pub(super) election_timeout: u64,
     /// Take a snapshot after this many log entries or 64 MiB of them, once they are as large as the previous
     /// snapshot; on disk, take a checkpoint after this many or 32 MiB

@@ -8,6 +8,7 @@ use clap::builder::BoolishValueParser;
 
 use super::auto_tls;
 use crate::server::client::{LinkTls, LinkTlsError};
+use crate::server::node::durations::{Unit, time_in};
 use crate::server::tls::expiry::Kind;
 use crate::server::tls::suites::{Suites, SuitesError, Version, is_weak};
 use crate::server::tls::{self, AllowedNames, Credentials, CredentialsError, Files, Policy};
@@ -51,7 +52,7 @@ pub(crate) struct MemberTls {
     #[arg(long, value_name = "BOOL", action = Set, value_parser = BoolishValueParser::new(), num_args = 0..=1, require_equals = true, default_value = "false", default_missing_value = "true")]
     peer_auto_tls: bool,
     /// Validity of self-signed certificates, from 1 to 100 years
-    #[arg(long, value_name = "YEARS", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=i64::from(VALIDITY_YEARS_MAX)))]
+    #[arg(long, value_name = "YEARS", default_value_t = 1, value_parser = time_in::<u32>(Unit::YEARS, 1..=VALIDITY_YEARS_MAX))]
     self_signed_cert_validity: u32,
     /// Oldest TLS version: TLS1.2 or TLS1.3
     #[arg(long, value_name = "VERSION", default_value = "TLS1.2", value_parser = version)]
