@@ -1,83 +1,26 @@
-//! The integration tests, in one binary: each module says what it is about.
+//! The integration tests, in one binary.
+//!
+//! `core`, `sim`, `server`, `cli` and `lab` test the folders of `src` that have these names. The other modules have no
+//! counterpart there.
 
-mod answers;
 mod applications;
-mod apply_loop;
-mod authentication;
-mod bench;
-mod cables;
-mod checkpoints;
-mod clients;
-mod codec;
-mod corruption;
-mod demo;
-mod directory;
-mod doctor;
-mod embed;
-mod engine_tools;
-mod engines;
-mod etcd;
-mod faults;
-mod formats;
-mod handoff;
-mod history;
-mod history_commands;
-mod hostile;
-mod invariants;
-mod joining;
-mod jwt;
+mod cli;
+mod core;
+mod docs;
+mod harness;
 mod kit;
-mod late_members;
-mod leases;
-mod levels;
-mod linearizability;
-mod links;
-mod locks;
-mod logins;
-mod machine;
-mod maintenance;
-mod manual;
-mod member;
-mod membership;
-mod memory;
-mod network;
-mod operations;
-mod operators;
-mod page;
-mod paper;
-mod peers;
-mod permissions;
-mod ports;
-mod power;
-mod proto;
-mod recipes;
-mod recording;
-mod region_tools;
-mod regions;
-mod regressions;
+mod lab;
 mod release;
-mod repair_commands;
-mod replica;
-mod retries;
-mod scenarios;
 mod server;
-mod shard_changes;
-mod shard_commands;
-mod shards;
-mod sim_command;
-mod skips;
-mod store_values;
+mod sim;
 mod tidy;
-mod tls_flags;
-mod torture;
-mod transports;
-mod tutorial;
-mod values;
-mod watch;
 
-// `release` never changes, and imports from these two paths. Other tests use `crate::kit`.
+// `release` never changes, and imports from these three paths and from `server`. Other tests use `crate::kit`.
 use self::kit::programs;
 mod browser {
     pub(crate) use crate::kit::Guard as Guest;
     pub(crate) use crate::kit::browser::PAGE_TIMEOUT as PATIENCE;
+}
+mod directory {
+    pub(crate) use crate::kit::{Scratch, copy_files as copy};
 }

@@ -50,15 +50,15 @@ mod kit {
 // The models' tests import it from here.
 use self::kit::cases;
 
-#[path = "../it/scenarios/catalogue.rs"]
+#[path = "../it/sim/scenarios/catalogue.rs"]
 mod catalogue;
-#[path = "../it/formats.rs"]
+#[path = "../it/docs/formats.rs"]
 mod formats;
-#[path = "../it/invariants.rs"]
+#[path = "../it/core/raft/invariants.rs"]
 mod invariants;
-#[path = "../it/memory.rs"]
+#[path = "../it/core/raft/payload_copies.rs"]
 mod memory;
-#[path = "../it/paper/mod.rs"]
+#[path = "../it/core/raft/paper/mod.rs"]
 mod paper;
 #[cfg(feature = "thorough")]
 #[path = "../../models/tests/it/quorum.rs"]
@@ -67,16 +67,16 @@ mod quorum;
 #[path = "../../models/tests/it/reference/mod.rs"]
 mod reference;
 #[cfg(feature = "thorough")]
-#[path = "../it/regressions.rs"]
+#[path = "../it/core/regressions.rs"]
 mod regressions;
-#[path = "../it/replica.rs"]
+#[path = "../it/core/replica/mod.rs"]
 mod replica_promises;
-#[path = "../it/store_values.rs"]
+#[path = "../it/core/kv.rs"]
 mod store_values;
 #[cfg(feature = "thorough")]
 #[path = "../../models/tests/it/tree.rs"]
 mod tree;
-#[path = "../it/values.rs"]
+#[path = "../it/core/raft/value_types.rs"]
 mod values;
 #[cfg(feature = "thorough")]
 mod worlds;

@@ -29,7 +29,7 @@ mod kit {
 // The models' tests import it from here.
 use self::kit::cases;
 
-#[path = "../it/store_values.rs"]
+#[path = "../it/core/kv.rs"]
 mod store_values;
 #[path = "../../models/tests/it/tree.rs"]
 mod tree;

@@ -528,5 +528,5 @@ bugs! {
 
 // The name of release 0.1.0.
 #[doc(hidden)]
-#[allow(unused_imports, reason = "tests/it/torture includes this file")]
+#[allow(unused_imports, reason = "tests/it/lab/torture includes this file")]
 pub use self::Detector as Killer;

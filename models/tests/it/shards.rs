@@ -1,6 +1,6 @@
 //! The merge of a run's shards equals the unsharded report, and a merge refuses anything but those shards.
 //!
-//! `tests/it/sim_command.rs` tests the same equality for `dkv sim`.
+//! `tests/it/lab/sim_command.rs` tests the same equality for `dkv sim`.
 
 use std::fs;
 use std::path::PathBuf;

@@ -1,0 +1,16 @@
+//! Tests of `src/cli`: the commands of users and operators.
+
+mod blocked_io;
+mod client_commands;
+mod doctor;
+mod end_to_end;
+mod engine_tools;
+mod escapes;
+mod first_day;
+mod history_commands;
+mod logins;
+mod operators;
+mod repair_commands;
+mod restore;
+mod settings;
+mod shard_commands;

@@ -1,0 +1,5 @@
+//! Tests of authentication and permissions.
+
+mod clusters;
+mod jwt;
+mod permissions;

@@ -1,0 +1,12 @@
+//! Tests of a running member, below its API.
+
+mod corruption;
+mod follower_restarts;
+mod levels;
+mod little_memory;
+mod membership;
+mod panics;
+mod regions;
+mod shards;
+mod storage;
+mod transport;

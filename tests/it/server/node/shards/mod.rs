@@ -1,0 +1,4 @@
+//! Tests of sharded clusters.
+
+mod changes;
+mod clusters;

@@ -1,0 +1,4 @@
+//! Tests of TLS on the client port and the peer port.
+
+mod flags;
+mod handshakes;
