@@ -29,23 +29,21 @@ fn main() -> io::Result<()> {
         println!("cargo::rerun-if-changed=src/build.rs");
         return Ok(());
     }
-    let root = env::current_dir()?;
     let mut hasher = DefaultHasher::new();
     // A vendored copy may have no lock file.
     for input in inputs.iter().filter(|input| Path::new(input).exists()) {
-        println!("cargo::rerun-if-changed={}", root.join(input).display());
         add(input, &mut hasher)?;
     }
     println!("cargo::rustc-env=DKV_SOURCE_DIGEST={:016x}", hasher.finish());
     Ok(())
 }
 
-/// The sorted paths in a folder, without hidden files and editors' backups.
+/// The sorted paths in a folder, without hidden files, editors' backups and the models' guides.
 fn entries(folder: &str) -> io::Result<Vec<String>> {
     let mut paths = Vec::new();
     for entry in fs::read_dir(folder)? {
         let name = entry?.file_name().to_string_lossy().into_owned();
-        if !name.starts_with(['.', '#']) && !name.ends_with('~') {
+        if !name.starts_with(['.', '#']) && !name.ends_with('~') && name != "README.md" {
             paths.push(format!("{folder}/{name}"));
         }
     }
@@ -57,6 +55,9 @@ fn add(path: &str, hasher: &mut DefaultHasher) -> io::Result<()> {
     if Path::new(path).is_dir() {
         return entries(path)?.iter().try_for_each(|entry| add(entry, hasher));
     }
+    // Watching a whole folder would rebuild the package after an edit of a guide in it. A new file needs no watch,
+    // because it is compiled only once a watched file names it.
+    println!("cargo::rerun-if-changed={}", env::current_dir()?.join(path).display());
     let bytes = fs::read(path)?;
     hasher.write(format!("{path} {}\n", bytes.len()).as_bytes());
     hasher.write(&bytes);

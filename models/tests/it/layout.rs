@@ -42,9 +42,10 @@ fn read(folder: &Path, module: &str, sources: &mut Sources) {
         let path = entry.expect("the folder is readable").path();
         let stem = path.file_stem().and_then(|stem| stem.to_str()).expect("file names are UTF-8");
         let name = if stem == "mod" { module.to_owned() } else { join(module, stem) };
+        let is_rust = path.extension().is_some_and(|extension| extension == "rs");
         if path.is_dir() {
             read(&path, &name, sources);
-        } else if name != "lib" && name != "main" {
+        } else if is_rust && name != "lib" && name != "main" {
             sources.insert(name, fs::read_to_string(&path).expect("the file is readable"));
         }
     }
