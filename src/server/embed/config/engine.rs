@@ -17,6 +17,8 @@ use crate::server::node::{EngineKind, EngineOptions};
 pub(crate) const UNUSED_CACHE: &str = "ignoring --cache-bytes: the memory engine keeps all keys in memory. Pass --engine \
      disk, or limit the keys with --quota-backend-bytes";
 
+const NOT_A_SIZE: &str = "expected a number of bytes, or a size such as 256MiB, 1.5GiB or 8GB";
+
 #[derive(clap::Args, Debug, Clone)]
 pub(crate) struct EngineFlags {
     /// Where to keep the keys: memory, redb (a B-tree on disk), fjall (an LSM tree on disk), or disk, which means
@@ -54,27 +56,53 @@ pub(crate) fn engine(text: &str) -> Result<EngineKind, &'static str> {
     }
 }
 
-/// Parses a number of bytes, with an optional unit.
+/// Parses a number of bytes, with an optional unit. A fraction such as `0.1GiB` is rounded down to whole bytes.
 pub(crate) fn size(text: &str) -> Result<u64, &'static str> {
     let text = text.trim();
     let text = text.strip_prefix('+').unwrap_or(text);
-    let (digits, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
-    let factor: Option<u64> = match unit.trim_start().to_ascii_lowercase().as_str() {
-        "" | "b" => Some(1),
-        "kib" | "ki" => Some(1 << 10),
-        "mib" | "mi" => Some(1 << 20),
-        "gib" | "gi" => Some(1 << 30),
-        "tib" | "ti" => Some(1 << 40),
-        "kb" => Some(1_000),
-        "mb" => Some(1_000_000),
-        "gb" => Some(1_000_000_000),
-        "tb" => Some(1_000_000_000_000),
+    let unit = text.trim_start_matches(|c: char| c.is_ascii_digit() || c == '.');
+    let number = &text[..text.len() - unit.len()];
+    let (whole, fraction) = number.split_once('.').unwrap_or((number, "0"));
+    if whole.is_empty() || fraction.is_empty() || fraction.contains('.') {
+        return Err(NOT_A_SIZE);
+    }
+    let unit_bytes = unit_bytes(unit.trim_start())?;
+    // In `1.000`, the dot may separate thousands.
+    if unit_bytes == 1 && number.contains('.') {
+        return Err("a fraction needs a unit larger than a byte, as in 1.5GiB");
+    }
+
+    let bytes = whole.parse::<u64>().ok().and_then(|whole| whole.checked_mul(unit_bytes));
+    let bytes = bytes.and_then(|bytes| bytes.checked_add(fraction_of(unit_bytes, fraction)));
+    let bytes = bytes.ok_or("the size is too large: it must be less than 2^64 bytes")?;
+    // Several flags take 0 for "off" or "the default", so rounding must not produce it.
+    if bytes == 0 && fraction.bytes().any(|digit| digit != b'0') {
+        return Err("the size is less than one byte");
+    }
+    Ok(bytes)
+}
+
+fn unit_bytes(unit: &str) -> Result<u64, &'static str> {
+    match unit.to_ascii_lowercase().as_str() {
+        "" | "b" => Ok(1),
+        "kib" | "ki" => Ok(1 << 10),
+        "mib" | "mi" => Ok(1 << 20),
+        "gib" | "gi" => Ok(1 << 30),
+        "tib" | "ti" => Ok(1 << 40),
+        "kb" => Ok(1_000),
+        "mb" => Ok(1_000_000),
+        "gb" => Ok(1_000_000_000),
+        "tb" => Ok(1_000_000_000_000),
         // Kubernetes reads these as powers of 1000, and Docker and systemd as powers of 1024.
-        "k" | "m" | "g" | "t" => return Err("the unit is ambiguous: write it in full, such as GiB or GB"),
-        _ => None,
-    };
-    let bytes = digits.parse::<u64>().ok().zip(factor).and_then(|(count, factor)| count.checked_mul(factor));
-    bytes.ok_or("expected a whole number of bytes, KiB, MiB or GiB, such as 256MiB")
+        "k" | "m" | "g" | "t" => Err("the unit is ambiguous: write it in full, such as GiB or GB"),
+        _ => Err(NOT_A_SIZE),
+    }
+}
+
+/// Multiplies `bytes` by `0.DIGITS`, and rounds down. This is long multiplication from the last digit. The carry stays
+/// below `bytes`, so the result is exact for any number of digits.
+fn fraction_of(bytes: u64, digits: &str) -> u64 {
+    digits.bytes().rfold(0, |carry, digit| (u64::from(digit - b'0') * bytes + carry) / 10)
 }
 
 /// Parses a quota, which may also be a negative number, as in etcd.
@@ -148,9 +176,40 @@ mod tests {
         {
             assert_eq!(size(text), Ok(bytes));
         }
-        for text in ["", "MiB", "-1", "1.5GiB", "8G", "1 parsec", "99999999999999GiB"] {
+        for text in ["", "MiB", "-1", "8G", "1 parsec", "99999999999999GiB"] {
             assert!(size(text).is_err(), "{text}");
         }
         assert!(cache_size("1023KiB").is_err());
+    }
+
+    #[test]
+    fn a_fraction_is_exact_and_rounded_down() {
+        for (text, bytes) in [
+            ("1.5GiB", 3 << 29),
+            ("1.50 gi", 3 << 29),
+            ("0.1GiB", 107_374_182),
+            ("4.35MB", 4_350_000),
+            ("0.0KiB", 0),
+            ("0.0009765625KiB", 1),
+            ("16777215.99999999999999999999999999999999999999999TiB", u64::MAX),
+            ("18446744073709551.615KB", u64::MAX),
+        ] {
+            assert_eq!(size(text), Ok(bytes), "{text}");
+        }
+    }
+
+    #[test]
+    fn the_error_for_a_size_names_its_cause() {
+        for (texts, cause) in [
+            (".GiB 1.GiB .5GiB 1.2.3GiB 1,5GiB -1.5GiB 1e3MiB 1.5µB", NOT_A_SIZE),
+            ("1.5 1.000 1.5B", "a fraction needs a unit"),
+            ("1.5G", "ambiguous"),
+            ("0.0009765624KiB", "less than one byte"),
+            ("18446744073709551616 16777216TiB 18446744073709551.616KB", "too large"),
+        ] {
+            for text in texts.split(' ') {
+                assert!(size(text).is_err_and(|error| error.contains(cause)), "{text}: {:?}", size(text));
+            }
+        }
     }
 }
