@@ -147,12 +147,12 @@ enum Command {
     Shard(shard::Arguments),
     /// Transfer leadership to another member
     MoveLeader(member::MoveLeader),
-    #[command(flatten)]
-    Lab(lab::commands::Command),
     /// Print a completion script for a shell
     Completions(completions::Arguments),
     /// Print the version of this program
     Version,
+    #[command(flatten)]
+    Lab(lab::commands::Command),
 }
 
 /// The parser of the whole command line, with the commands in groups in its help.
