@@ -27,11 +27,11 @@ pub(crate) fn run<D: Disk>(
     while block_on(requests.take(&mut batch)).is_ok() {
         batch.clear();
         loop {
-            // Whatever else is wrong with the disk is for the log to find out.
+            // Without a spare the log preallocates the segment itself, and so meets any other error of the disk.
             let made = prepare_spare(disk, segment_bytes);
-            let is_full = made.is_err_and(|error| is_full(&error));
-            if has_space == is_full {
-                has_space = !is_full;
+            let had_space = has_space;
+            has_space = !made.is_err_and(|error| is_full(&error));
+            if has_space != had_space {
                 changes += 1;
                 space.publish(changes, has_space);
             }

@@ -61,18 +61,16 @@ impl Archive {
             Lookup::Read { file, next, reader } => (file, next, reader),
         };
         // The reader must know where the batches end, or a corrupt last one would go unnoticed.
-        let first_batch = |next: File| {
-            let header = disk.open(&name_of(next)).and_then(|opened| read_header(&opened, log, next.number));
-            header.map(|header| header.first_batch).map_err(|error| in_file(next, &error))
+        let end_batch = match next {
+            Some(next) => first_batch(disk, log, next).map_err(|error| in_file(next, &error))?,
+            None => listing.next_batch,
         };
-        let end_batch = next.map_or(Ok(listing.next_batch), first_batch)?;
         let opened = disk.open(&name_of(file)).map_err(|error| in_file(file, &error))?;
 
         // The file is open, and the log's thread must not wait while it is read.
         drop(listing);
-        read_header(&opened, log, file.number)
-            .and_then(|header| replay(&opened, header, end_batch, &mut reader))
-            .map_err(|error| in_file(file, &error))?;
+        let header = read_header(&opened, log, file.number).map_err(|error| in_file(file, &error))?;
+        replay(&opened, header, end_batch, &mut reader).map_err(|error| in_file(file, &error))?;
         Ok(reader.finish())
     }
 }
@@ -94,8 +92,16 @@ fn read_header(file: &impl DiskFile, log: u64, number: u64) -> io::Result<Header
     let mut bytes = [0; HEADER_BYTES];
     file.read_at(0, &mut bytes)?;
     let header = Header::of(&bytes).map_err(corrupt)?;
-    let is_expected = header.log == log && header.number == number;
-    is_expected.then_some(header).ok_or_else(|| corrupt("the header belongs to another segment"))
+    if header.log != log || header.number != number {
+        return Err(corrupt("the header belongs to another segment"));
+    }
+    Ok(header)
+}
+
+/// The number of the first batch in a file of the log with this id.
+fn first_batch(disk: &impl Disk, log: u64, file: File) -> io::Result<u64> {
+    let opened = disk.open(&name_of(file))?;
+    Ok(read_header(&opened, log, file.number)?.first_batch)
 }
 
 /// Passes a segment's writes to a reader. The log may recycle the file meanwhile, which the checksums reveal.
@@ -105,8 +111,10 @@ fn replay(file: &impl DiskFile, header: Header, end_batch: u64, reader: &mut Rea
 
     let mut offset = HEADER_BYTES;
     for batch in header.first_batch..end_batch {
-        let frame = frame_at(&bytes, offset, header).filter(|frame| frame.batch == batch);
-        let frame = frame.ok_or_else(|| corrupt(&format!("batch {batch} is corrupt")))?;
+        let frame = match frame_at(&bytes, offset, header) {
+            Some(frame) if frame.batch == batch => frame,
+            _ => return Err(corrupt(&format!("batch {batch} is corrupt"))),
+        };
         offset = frame.end;
         // The first batch of a segment holds no writes.
         if batch == header.first_batch {
@@ -129,8 +137,8 @@ impl<D: Disk> Wal<D> {
         let mut files = Vec::new();
         for name in self.disk.names()? {
             let Some((number, lowest)) = archive_of(&name) else { continue };
-            let length_bytes = |file: D::File| read_header(&file, self.id, number).and(file.length_bytes());
-            let size_bytes = self.disk.open(&name).and_then(length_bytes).ok();
+            // Recovery needs no archived segment, so one that cannot be read must not fail the start.
+            let size_bytes = self.archived_bytes(&name, number).ok();
             files.push((File { number, lowest, is_archived: true }, size_bytes));
         }
         let (catalog, useless) = Catalog::open(self.segments.front().expect("a log has a segment"), files);
@@ -143,6 +151,13 @@ impl<D: Disk> Wal<D> {
         listing.catalog = catalog;
         self.publish(&mut listing);
         Ok(Arc::clone(&self.archive))
+    }
+
+    /// The size of an archived file, which must be the segment of this log with this number.
+    fn archived_bytes(&self, name: &str, number: u64) -> io::Result<u64> {
+        let file = self.disk.open(name)?;
+        read_header(&file, self.id, number)?;
+        file.length_bytes()
     }
 
     /// Shows readers the log's segments, its purge point and the size of the archive.

@@ -98,6 +98,14 @@ impl Base {
     }
 }
 
+/// A segment that is durable under its name, and has only its first batch.
+struct NewSegment<F> {
+    file: F,
+    /// The size of the file, and where the second batch goes.
+    capacity: usize,
+    offset: usize,
+}
+
 /// A log that is open for writing.
 #[derive(Debug)]
 pub struct Wal<D: Disk> {
@@ -157,7 +165,7 @@ impl<D: Disk> Wal<D> {
 
         let base = Base::of(genesis);
         let header = Header { log: id, number: 1, first_batch: 1 };
-        let (file, capacity, offset) = create_segment(&disk, header, &base, segment_bytes, 0)?;
+        let NewSegment { file, capacity, offset } = create_segment(&disk, header, &base, segment_bytes, 0)?;
         let segments = VecDeque::from([Segment::new(1, base.purged.index)]);
         Ok(Wal {
             disk,
@@ -231,22 +239,8 @@ impl<D: Disk> Wal<D> {
             "recovery looks for frames only at aligned offsets"
         );
 
+        let written = self.write_batch();
         let segment = self.segments.back_mut().expect("a log has a segment");
-        seal(&mut self.buffer, self.id, segment.number, self.next_batch);
-        let written = self.file.write_at(self.offset as u64, &self.buffer).and_then(|()| {
-            let begun = Instant::now();
-            let synced = self.file.sync();
-            self.last_sync = begun.elapsed();
-            synced
-        });
-        // The tracker rereads a recent batch from time to time, to notice an overwritten file.
-        if written.is_ok()
-            && let Some(tracker) = self.disk.tracker()
-        {
-            let bytes = *self.buffer.first_chunk().expect("a frame has a header");
-            tracker.appended(BatchHeader { segment: segment.number, offset: self.offset as u64, bytes });
-        }
-
         for write in writes {
             self.base.apply(write);
             segment.add(write);
@@ -266,6 +260,26 @@ impl<D: Disk> Wal<D> {
         Ok(())
     }
 
+    /// Writes the batch in the buffer at the end of the log, and syncs it.
+    fn write_batch(&mut self) -> io::Result<()> {
+        let segment = self.segment();
+        let offset = self.offset as u64;
+        seal(&mut self.buffer, self.id, segment, self.next_batch);
+        self.file.write_at(offset, &self.buffer)?;
+
+        let begun = Instant::now();
+        let synced = self.file.sync();
+        self.last_sync = begun.elapsed();
+        synced?;
+
+        // The tracker rereads a recent batch from time to time, to notice an overwritten file.
+        if let Some(tracker) = self.disk.tracker() {
+            let bytes = *self.buffer.first_chunk().expect("a frame has a header");
+            tracker.appended(BatchHeader { segment, offset, bytes });
+        }
+        Ok(())
+    }
+
     /// Remembers a failure, so that later writes report the same cause.
     fn fail(&mut self, error: io::Error) -> io::Error {
         self.failure = Some(error.to_string());
@@ -281,7 +295,7 @@ impl<D: Disk> Wal<D> {
     /// The file that is being written, and where the next batch goes in it.
     #[must_use]
     pub fn end(&self) -> (String, usize) {
-        (segment_name(self.segments.back().expect("a log has a segment").number), self.offset)
+        (segment_name(self.segment()), self.offset)
     }
 
     /// How long the sync of the latest batch took.
@@ -322,8 +336,8 @@ impl<D: Disk> Wal<D> {
         }
 
         // The offset and the batch number stay, so that the next batch overwrites the marker.
-        let segment = self.segments.back().expect("a log has a segment");
-        seal(&mut self.buffer, self.id, segment.number, self.next_batch);
+        let segment = self.segment();
+        seal(&mut self.buffer, self.id, segment, self.next_batch);
         let written = self.file.write_at(self.offset as u64, &self.buffer);
         written.map_err(|error| self.fail(explain_overwrite(error)))
     }
@@ -346,11 +360,11 @@ impl<D: Disk> Wal<D> {
     /// Switches to a new segment of at least `size_bytes`, with space for the batch in the buffer.
     fn begin_segment(&mut self, size_bytes: usize) -> Result<(), AppendError> {
         assert!(self.failure.is_none(), "nothing is written after a failure");
-        let number = self.segments.back().expect("a log has a segment").number + 1;
+        let number = self.segment() + 1;
         let header = Header { log: self.id, number, first_batch: self.next_batch };
         let needed_bytes = frame_bytes(self.buffer.len());
         match create_segment(&self.disk, header, &self.base, size_bytes, needed_bytes) {
-            Ok((file, capacity, offset)) => {
+            Ok(NewSegment { file, capacity, offset }) => {
                 self.segments.push_back(Segment::new(number, self.base.purged.index));
                 self.file = file;
                 self.capacity = capacity;
@@ -365,15 +379,14 @@ impl<D: Disk> Wal<D> {
     }
 }
 
-/// Creates a segment whose first batch holds `base`, with space for a second batch of `needed_bytes`. Returns the file,
-/// its size, and the offset of that second batch.
+/// Creates a segment whose first batch holds `base`, with space for a second batch of `needed_bytes`.
 fn create_segment<D: Disk>(
     disk: &D,
     header: Header,
     base: &Base,
     segment_bytes: usize,
     needed_bytes: usize,
-) -> io::Result<(D::File, usize, usize)> {
+) -> io::Result<NewSegment<D::File>> {
     let mut start = header.to_bytes();
     let mut batch = vec![0; FRAME_HEADER_BYTES];
     base.hard_state.encode(&mut batch);
@@ -389,22 +402,22 @@ fn create_segment<D: Disk>(
     file.sync()?;
     disk.rename(NEXT, &segment_name(header.number))?;
     disk.sync_names()?;
-    Ok((file, capacity, start.len()))
+    Ok(NewSegment { file, capacity, offset: start.len() })
 }
 
 /// Returns a file named [`NEXT`] of at least this size, and its size. It is the spare if that is large enough.
 fn take_next_file<D: Disk>(disk: &D, wanted_bytes: usize) -> io::Result<(D::File, usize)> {
     // The preallocator may replace the spare at any time, so the log first gives it a name that only the log uses.
-    match disk.rename(SPARE, NEXT) {
-        // No spare is ready.
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-        renamed => {
-            renamed?;
-            let file = disk.open(NEXT)?;
-            let length = usize::try_from(file.length_bytes()?).unwrap_or(usize::MAX);
-            if length >= wanted_bytes {
-                return Ok((file, length));
-            }
+    let has_spare = match disk.rename(SPARE, NEXT) {
+        Ok(()) => true,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => false,
+        Err(error) => return Err(error),
+    };
+    if has_spare {
+        let file = disk.open(NEXT)?;
+        let length = usize::try_from(file.length_bytes()?).unwrap_or(usize::MAX);
+        if length >= wanted_bytes {
+            return Ok((file, length));
         }
     }
     Ok((preallocate(disk, NEXT, wanted_bytes)?, wanted_bytes))
@@ -425,19 +438,26 @@ pub fn prepare_spare(disk: &impl Disk, segment_bytes: usize) -> io::Result<()> {
 
 /// Creates a file that is filled with zeros.
 fn preallocate<D: Disk>(disk: &D, name: &str, length_bytes: usize) -> io::Result<D::File> {
-    let zeros = vec![0; length_bytes.min(ZEROS_BYTES)];
     let mut file = disk.create(name)?;
-    let written = (0..length_bytes).step_by(ZEROS_BYTES).try_for_each(|offset| {
-        let end = length_bytes.min(offset + ZEROS_BYTES);
-        file.write_at(offset as u64, &zeros[..end - offset])?;
-        if end == length_bytes || end.is_multiple_of(CHUNK_BYTES) { file.sync() } else { Ok(()) }
-    });
-    if let Err(error) = written {
+    if let Err(error) = write_zeros(&mut file, length_bytes) {
         // The disk may be full, and the unfinished file would only take space.
         drop(disk.remove(name));
         return Err(error);
     }
     Ok(file)
+}
+
+/// Durably fills the start of a file with zeros.
+fn write_zeros(file: &mut impl DiskFile, length_bytes: usize) -> io::Result<()> {
+    let zeros = vec![0; length_bytes.min(ZEROS_BYTES)];
+    for offset in (0..length_bytes).step_by(ZEROS_BYTES) {
+        let end = length_bytes.min(offset + ZEROS_BYTES);
+        file.write_at(offset as u64, &zeros[..end - offset])?;
+        if end == length_bytes || end.is_multiple_of(CHUNK_BYTES) {
+            file.sync()?;
+        }
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -38,8 +38,8 @@ impl<D: Disk> Wal<D> {
         }
 
         // A segment with only purged entries is free once a later segment starts after the purge.
-        let is_purged = |segment: &&Segment| segment.highest <= self.base.purged.index;
-        let purged = self.segments.iter().take_while(is_purged).count();
+        let purge_point = self.base.purged.index;
+        let purged = self.segments.iter().take_while(|segment| segment.highest <= purge_point).count();
         let free = self.free_segments(0);
         assert!(free <= purged, "a free segment has only purged entries");
         if free == 0 && purged < PURGED_SEGMENTS_MIN {
@@ -49,15 +49,21 @@ impl<D: Disk> Wal<D> {
         // The buffer is as large as the largest batch so far, so it is freed too.
         self.buffer = Vec::new();
         self.begin_batch(&[]);
-        let begun = if purged - free < PURGED_SEGMENTS_MIN { Ok(()) } else { self.begin_segment_early() };
-        let reclaimed = match begun {
-            // Without space for a new segment, those that are already free can still go.
-            Ok(()) | Err(AppendError::Full) => {
-                self.recycle(self.free_segments(0)).and_then(|()| self.drop_oversized_spare())
+        self.remove_purged(purged - free).map_err(|error| self.fail(error))?;
+        Ok(true)
+    }
+
+    /// Takes the free segments out of the log. `waiting` further ones are purged, and need a new segment to be free.
+    fn remove_purged(&mut self, waiting: usize) -> io::Result<()> {
+        if waiting >= PURGED_SEGMENTS_MIN {
+            match self.begin_segment_early() {
+                // Without space for a new segment, those that are already free can still go.
+                Ok(()) | Err(AppendError::Full) => {}
+                Err(AppendError::Failed(error)) => return Err(error),
             }
-            Err(AppendError::Failed(error)) => Err(error),
-        };
-        reclaimed.map(|()| true).map_err(|error| self.fail(error))
+        }
+        self.recycle(self.free_segments(0))?;
+        self.drop_oversized_spare()
     }
 
     /// Begins a segment only to free the purged ones before it.

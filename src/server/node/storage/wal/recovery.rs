@@ -10,7 +10,7 @@ use super::segment::{
     ALIGNMENT, FRAME_HEADER_BYTES, Frame, HEADER_BYTES, Header, batch_named_at, frame_at, later_frame,
 };
 use super::{Base, Segment};
-use crate::core::codec::{DecodeError, Reader, Wire};
+use crate::core::codec::{DecodeError, Reader, Wire, from_bytes};
 use crate::core::raft::{Bytes, Durable, EntryId, HardState, SnapshotMeta, Write};
 use crate::server::node::storage::corruption::{Corruption, Kind, REPLACE, USE_ITS_VERSION};
 use crate::server::node::storage::disk::{Disk, DiskFile};
@@ -125,26 +125,22 @@ pub(super) fn read(
 ) -> Result<(Summary, Durable<Bytes>), OpenError> {
     let numbers: Vec<u64> = segments(disk)?.collect();
     let last = *numbers.last().ok_or(OpenError::Missing)?;
-    let damaged = |number| {
-        move |Defect { offset, kind, reason }| {
-            let file = segment_name(number);
-            let offset_bytes = offset as u64;
-            OpenError::Damaged(Corruption { kind, file, offset_bytes, reason, remedy: REPLACE })
-        }
-    };
     // The purge point at the start of the last segment decides which segments may be recycled. The entries up to that
     // point may therefore have gaps, and are skipped.
-    let (_, Base { purged, .. }, _) = first_batch(&read_file(disk, last)?, last).map_err(damaged(last))?;
+    let start =
+        SegmentStart::read(&read_file(disk, last)?, last).map_err(|defect| defect.in_segment(last))?;
+    let purged = start.base.purged;
 
     let mut reader: Option<LogReader> = None;
     for number in numbers {
         let bytes = read_file(disk, number)?;
-        let read = match reader {
+        let entered = match reader {
             None => LogReader::begin(&bytes, number, purged),
             Some(reader) => reader.next_segment(&bytes, number),
         };
-        let read = read.and_then(|reading| reading.read_batches(&bytes, number == last, &mut visit));
-        reader = Some(read.map_err(damaged(number))?);
+        let entered = entered.map_err(|defect| defect.in_segment(number))?;
+        let replayed = entered.read_batches(&bytes, number == last, &mut visit);
+        reader = Some(replayed.map_err(|defect| defect.in_segment(number))?);
     }
 
     let LogReader { header, offset, next_batch, is_torn, is_cut, segments, durable, .. } =
@@ -178,6 +174,14 @@ struct Defect {
     reason: String,
 }
 
+impl Defect {
+    fn in_segment(self, number: u64) -> OpenError {
+        let Defect { offset, kind, reason } = self;
+        let file = segment_name(number);
+        OpenError::Damaged(Corruption { kind, file, offset_bytes: offset as u64, reason, remedy: REPLACE })
+    }
+}
+
 fn altered(offset: usize, reason: impl Into<String>) -> Defect {
     Defect { offset, kind: Kind::Altered, reason: reason.into() }
 }
@@ -200,7 +204,7 @@ struct LogReader {
 impl LogReader {
     /// Starts at the oldest segment. Entries up to `purged` are skipped.
     fn begin(bytes: &[u8], number: u64, purged: EntryId) -> Result<LogReader, Defect> {
-        let (header, base, offset) = first_batch(bytes, number)?;
+        let SegmentStart { header, base, offset } = SegmentStart::read(bytes, number)?;
         let segment = Segment::new(number, base.purged.index);
         let Base { hard_state, snapshot, .. } = base.clone();
         let durable = Durable { hard_state, snapshot, purged, entries: VecDeque::new() };
@@ -211,7 +215,7 @@ impl LogReader {
 
     /// Continues with a segment, which must start with the state that was read so far.
     fn next_segment(mut self, bytes: &[u8], number: u64) -> Result<LogReader, Defect> {
-        let (header, base, offset) = first_batch(bytes, number)?;
+        let SegmentStart { header, base, offset } = SegmentStart::read(bytes, number)?;
         if header.log != self.header.log {
             let reason = "the segment belongs to another log".to_owned();
             return Err(Defect { offset: 8, kind: Kind::Foreign, reason });
@@ -256,13 +260,7 @@ impl LogReader {
             && frame.batch == self.next_batch
         {
             let offset_bytes = self.offset;
-            let undecodable = |error: DecodeError| {
-                let reason =
-                    format!("batch {} has a valid checksum but cannot be decoded: {error}", frame.batch);
-                altered(offset_bytes, reason)
-            };
-            let writes: Vec<Write<Bytes>> =
-                crate::core::codec::from_bytes(frame.content).map_err(undecodable)?;
+            let writes = decode_writes(frame, offset_bytes)?;
             visit(Batch { file, offset_bytes, number: frame.batch, begins_segment: false, writes: &writes });
             if writes.is_empty() {
                 // This is the end marker. The offset stays before it, because the next batch overwrites it.
@@ -305,26 +303,44 @@ impl LogReader {
     }
 }
 
-/// Reads the header and the first batch of a segment. Returns them with the offset of the second batch.
-fn first_batch(bytes: &[u8], number: u64) -> Result<(Header, Base, usize), Defect> {
-    let header = Header::of(bytes).map_err(|reason| altered(0, reason))?;
-    if header.number != number {
-        return Err(altered(16, format!("the header belongs to segment {}", header.number)));
-    }
+/// The header and the first batch of a segment.
+struct SegmentStart {
+    header: Header,
+    base: Base,
+    /// The offset of the second batch.
+    offset: usize,
+}
 
-    // A segment gets its name only after this batch is durable, so the batch cannot be torn.
-    let frame = frame_at(bytes, HEADER_BYTES, header).filter(|frame| frame.batch == header.first_batch);
-    let Some(Frame { content, end, .. }) = frame else {
-        return Err(altered(HEADER_BYTES, "the first batch of the segment is corrupt"));
-    };
+impl SegmentStart {
+    fn read(bytes: &[u8], number: u64) -> Result<SegmentStart, Defect> {
+        let header = Header::of(bytes).map_err(|reason| altered(0, reason))?;
+        if header.number != number {
+            return Err(altered(16, format!("the header belongs to segment {}", header.number)));
+        }
+
+        // A segment gets its name only after this batch is durable, so the batch cannot be torn.
+        let frame = match frame_at(bytes, HEADER_BYTES, header) {
+            Some(frame) if frame.batch == header.first_batch => frame,
+            _ => return Err(altered(HEADER_BYTES, "the first batch of the segment is corrupt")),
+        };
+        let base = decode_base(frame.content).map_err(|error| altered(HEADER_BYTES, error.to_string()))?;
+        Ok(SegmentStart { header, base, offset: frame.end })
+    }
+}
+
+fn decode_base(content: &[u8]) -> Result<Base, DecodeError> {
     let mut reader = Reader::new(content);
-    let mut base = || {
-        let hard_state = HardState::decode(&mut reader)?;
-        let snapshot = SnapshotMeta::decode(&mut reader)?;
-        Ok(Base { hard_state, snapshot, purged: EntryId::decode(&mut reader)? })
-    };
-    let base = base().map_err(|error: DecodeError| altered(HEADER_BYTES, error.to_string()))?;
-    Ok((header, base, end))
+    let hard_state = HardState::decode(&mut reader)?;
+    let snapshot = SnapshotMeta::decode(&mut reader)?;
+    let purged = EntryId::decode(&mut reader)?;
+    Ok(Base { hard_state, snapshot, purged })
+}
+
+/// The writes of the frame at `offset`.
+fn decode_writes(frame: Frame<'_>, offset: usize) -> Result<Vec<Write<Bytes>>, Defect> {
+    from_bytes(frame.content).map_err(|error| {
+        altered(offset, format!("batch {} has a valid checksum but cannot be decoded: {error}", frame.batch))
+    })
 }
 
 /// Adapts an old write to a log that starts at a later purge point. Returns the part of the write beyond that point,

@@ -83,6 +83,7 @@ fn checksum(log: u64, number: u64, batch: u64, content: &[u8]) -> u32 {
 /// Completes a frame: fills in its header, for which the first bytes are reserved, and pads it.
 pub(super) fn seal(frame: &mut Vec<u8>, log: u64, number: u64, batch: u64) {
     let content = &frame[FRAME_HEADER_BYTES..];
+    debug_assert!(!content.is_empty(), "recovery takes a frame without content for preallocated zeros");
     let mut header = Vec::with_capacity(FRAME_HEADER_BYTES);
     header.put_count(content.len());
     header.put_u32(checksum(log, number, batch, content));
@@ -111,8 +112,10 @@ pub(super) fn frame_at(segment: &[u8], offset: usize, header: Header) -> Option<
         return None;
     }
     let content = reader.take(length as usize).ok()?;
-    let is_intact = checksum(header.log, header.number, batch, content) == expected;
-    is_intact.then(|| Frame { batch, content, end: offset + frame_bytes(FRAME_HEADER_BYTES + content.len()) })
+    if checksum(header.log, header.number, batch, content) != expected {
+        return None;
+    }
+    Some(Frame { batch, content, end: offset + frame_bytes(FRAME_HEADER_BYTES + content.len()) })
 }
 
 /// The batch number that a frame at `offset` would have. Nothing is verified.
@@ -126,16 +129,22 @@ pub(super) fn later_frame(segment: &[u8], offset: usize, header: Header, batch: 
     // A segment cannot hold more batches than frame headers. So a higher number belongs to no frame, and needs no
     // checksum.
     let most = batch + (segment.len() / FRAME_HEADER_BYTES) as u64;
-    let names_later =
-        |at: &usize| batch_named_at(segment, *at).is_some_and(|number| number > batch && number <= most);
 
     // A frame begins with a length that is not zero, so none begins in the preallocated zeros at the end.
     const ZEROS: [u8; 4096] = [0; 4096];
     let zero_blocks = segment.rchunks(ZEROS.len()).take_while(|block| **block == ZEROS).count();
     let end = segment.len() - zero_blocks * ZEROS.len();
 
-    let candidates = (offset.next_multiple_of(ALIGNMENT)..end).step_by(ALIGNMENT).filter(names_later);
-    candidates.filter_map(|at| Some((at, frame_at(segment, at, header)?.batch))).next()
+    for at in (offset.next_multiple_of(ALIGNMENT)..end).step_by(ALIGNMENT) {
+        if let Some(number) = batch_named_at(segment, at)
+            && number > batch
+            && number <= most
+            && let Some(frame) = frame_at(segment, at, header)
+        {
+            return Some((at, frame.batch));
+        }
+    }
+    None
 }
 
 #[cfg(test)]
