@@ -27,7 +27,7 @@ use crate::core::machine::{
 use crate::core::raft::{Configuration, EntryId};
 use crate::server::node::storage::disk::DiskFile;
 use crate::server::node::storage::engine::SharedEngine;
-use crate::server::node::storage::snapshots::{CHUNK_BYTES, More, Put, head, state};
+use crate::server::node::storage::snapshots::{CHUNK_BYTES, Head, More, Put, state};
 
 const MAGIC: &[u8; 8] = b"DKVSAVE1";
 
@@ -63,7 +63,9 @@ pub fn write<E: From<EngineError>>(
     configuration: &Configuration,
     mut take: impl FnMut(&[u8]) -> Result<(), E>,
 ) -> Result<(), E> {
-    write_content(view, cluster, configuration, &mut take)?.iter().try_for_each(|chunk| take(chunk))
+    let [trailer, hash] = write_content(view, cluster, configuration, &mut take)?;
+    take(&trailer)?;
+    take(&hash)
 }
 
 /// As [`write`], but returns the last two chunks: the trailer and the SHA-256.
@@ -87,6 +89,7 @@ pub(crate) fn write_content<E: From<EngineError>>(
     end.extend_from_slice(MAGIC);
     end.put_u64(cluster);
     end.put_u64(length_bytes);
+    assert!(has_sha256(length_bytes + end.len() as u64 + HASH_BYTES), "etcd's clients accept this length");
     hash.update(&end);
     Ok([end, hash.finalize().to_vec()])
 }
@@ -287,15 +290,7 @@ pub(crate) fn open(file: &impl DiskFile, progress: Progress<'_>) -> io::Result<F
     }
     let hashed_bytes = length_bytes - HASH_BYTES;
     check_sha256(file, progress)?;
-    let mut trailer = [0; TRAILER_BYTES as usize];
-    file.read_at(hashed_bytes - TRAILER_BYTES, &mut trailer)?;
-    let words = trailer.strip_prefix(MAGIC).and_then(|words| {
-        let mut reader = Reader::new(words);
-        reader.u64().ok().zip(reader.u64().ok())
-    });
-    let Some((cluster, snapshot_bytes)) =
-        words.filter(|(_, snapshot_bytes)| *snapshot_bytes <= hashed_bytes - TRAILER_BYTES)
-    else {
+    let Some(Trailer { cluster, snapshot_bytes }) = Trailer::read(file, hashed_bytes - TRAILER_BYTES)? else {
         let mut magic = [0; ETCD_MAGIC.len()];
         file.read_at(ETCD_MAGIC_OFFSET, &mut magic)?;
         return Err(invalid(if magic == ETCD_MAGIC {
@@ -304,8 +299,31 @@ pub(crate) fn open(file: &impl DiskFile, progress: Progress<'_>) -> io::Result<F
             "the checksum is valid, but the file is not a backup that this version of dkv can read"
         }));
     };
-    let (last, configuration, from) = head(file, snapshot_bytes)?;
-    Ok(Frame { cluster, configuration, last, from, until: snapshot_bytes })
+    let Head { last, configuration, state_offset } = Head::read(file, snapshot_bytes)?;
+    Ok(Frame { cluster, configuration, last, from: state_offset, until: snapshot_bytes })
+}
+
+/// The fields between the padding and the hash.
+struct Trailer {
+    cluster: u64,
+    snapshot_bytes: u64,
+}
+
+impl Trailer {
+    /// Reads the trailer at `offset`. Returns `None` if the bytes there are not a trailer.
+    fn read(file: &impl DiskFile, offset: u64) -> io::Result<Option<Trailer>> {
+        let mut bytes = [0; TRAILER_BYTES as usize];
+        file.read_at(offset, &mut bytes)?;
+        let Some(fields) = bytes.strip_prefix(MAGIC) else { return Ok(None) };
+        let mut reader = Reader::new(fields);
+        let cluster = reader.u64()?;
+        let snapshot_bytes = reader.u64()?;
+        // The snapshot file precedes the trailer, so it cannot be longer than that part of the backup.
+        if snapshot_bytes > offset {
+            return Ok(None);
+        }
+        Ok(Some(Trailer { cluster, snapshot_bytes }))
+    }
 }
 
 /// Computes a CRC-32C of all keys, values and their revisions. Sessions and member metadata do not affect it.

@@ -56,12 +56,17 @@ pub(crate) fn encode_entries(entries: Option<Vec<Entry<Bytes>>>) -> Vec<u8> {
 }
 
 pub(crate) fn decode_entries(bytes: &[u8]) -> Fetched {
-    match bytes.split_last_chunk() {
-        None if bytes == [MISSING] => Fetched::Missing,
-        Some((content @ [FOUND, write @ ..], sum)) if crc32c(content) == u32::from_le_bytes(*sum) => {
-            from_bytes(write).map_or(Fetched::Failed, |write: Write<Bytes>| Fetched::Entries(write.entries))
-        }
-        _ => Fetched::Failed,
+    if bytes == [MISSING] {
+        return Fetched::Missing;
+    }
+    let Some((content, sum)) = bytes.split_last_chunk() else { return Fetched::Failed };
+    let [FOUND, record @ ..] = content else { return Fetched::Failed };
+    if crc32c(content) != u32::from_le_bytes(*sum) {
+        return Fetched::Failed;
+    }
+    match from_bytes::<Write<Bytes>>(record) {
+        Ok(write) => Fetched::Entries(write.entries),
+        Err(_) => Fetched::Failed,
     }
 }
 

@@ -41,8 +41,14 @@ impl From<DecodeError> for io::Error {
 #[derive(Debug)]
 pub struct Snapshots<D: Disk> {
     disk: D,
-    /// What a leader is sending.
-    arriving: Option<(SnapshotMeta, D::File)>,
+    arriving: Option<Arriving<D::File>>,
+}
+
+/// The snapshot that a leader is sending, and the file that has its chunks so far.
+#[derive(Debug)]
+struct Arriving<F> {
+    snapshot: SnapshotMeta,
+    file: F,
 }
 
 impl<D: Disk> Snapshots<D> {
@@ -63,7 +69,8 @@ impl<D: Disk> Snapshots<D> {
         state: impl FnOnce(Put<'_>) -> io::Result<()>,
     ) -> io::Result<(u64, u32)> {
         let written = self.write_file(last, configuration, state)?;
-        self.sync_names().map(|()| written)
+        self.sync_names()?;
+        Ok(written)
     }
 
     /// Makes the names of new snapshots durable. The log shares the directory, so a failure must stop the member.
@@ -85,11 +92,12 @@ impl<D: Disk> Snapshots<D> {
             file.write_at(size_bytes, piece)?;
             size_bytes += piece.len() as u64;
             checksum = checksum.update(piece);
-            // Piece by piece, so that no other sync waits for the whole file.
+            // A sync of the log may wait for all unsynced data of the file system, so little of it must build up.
             file.sync()
         };
-        if let Err(error) = put(&snapshot_file(last, configuration, &[])).and_then(|()| state(&mut put)) {
-            // The log may need the room that it takes.
+        let written = put(&snapshot_file(last, configuration, &[])).and_then(|()| state(&mut put));
+        if let Err(error) = written {
+            // The disk may be full, and the log needs the space that the unfinished file takes.
             drop(self.disk.remove(WRITING));
             return Err(error);
         }
@@ -116,16 +124,21 @@ impl<D: Disk> Snapshots<D> {
     /// # Errors
     /// The disk failed or is full.
     pub fn stage(&mut self, stage: &Stage, bytes: &[u8]) -> io::Result<()> {
-        let file = match &mut self.arriving {
-            Some((snapshot, file)) if *snapshot == stage.snapshot => file,
-            arriving => &mut arriving.insert((stage.snapshot.clone(), self.disk.create(ARRIVING)?)).1,
-        };
-        file.write_at(stage.offset, bytes)
+        if !self.is_receiving(&stage.snapshot) {
+            let file = self.disk.create(ARRIVING)?;
+            self.arriving = Some(Arriving { snapshot: stage.snapshot.clone(), file });
+        }
+        let arriving = self.arriving.as_mut().expect("the transfer has begun");
+        arriving.file.write_at(stage.offset, bytes)
     }
 
     /// Fails if the transfer of this snapshot has not begun, and so many copies of it do not fit on the disk.
     pub(crate) fn check_space(&mut self, snapshot: &SnapshotMeta, copies: u64) -> io::Result<()> {
-        let Some(path) = self.disk.path().filter(|_| !self.is_receiving(snapshot)) else { return Ok(()) };
+        let Some(path) = self.disk.path() else { return Ok(()) };
+        if self.is_receiving(snapshot) {
+            return Ok(());
+        }
+        // The file of an earlier transfer takes space that this one can use.
         self.discard_received(snapshot.last);
         require_space(&path, snapshot.size_bytes.saturating_mul(copies))
     }
@@ -135,31 +148,37 @@ impl<D: Disk> Snapshots<D> {
     /// # Errors
     /// The disk failed. What arrived is given up.
     pub fn install(&mut self, snapshot: &SnapshotMeta) -> io::Result<bool> {
-        Ok(self.install_file(snapshot)? && self.sync_names().map(|()| true)?)
+        let is_installed = self.install_file(snapshot)?;
+        if is_installed {
+            self.sync_names()?;
+        }
+        Ok(is_installed)
     }
 
     /// Whether the first chunks of this snapshot are stored.
     pub(crate) fn is_receiving(&self, snapshot: &SnapshotMeta) -> bool {
-        self.arriving.as_ref().is_some_and(|(arriving, _)| arriving == snapshot)
+        self.arriving.as_ref().is_some_and(|arriving| arriving.snapshot == *snapshot)
     }
 
     /// Removes the file of a transfer, unless it is that of a snapshot that ends after `last`.
     pub(crate) fn discard_received(&mut self, last: EntryId) {
-        if self.arriving.as_ref().is_none_or(|(arriving, _)| arriving.last <= last) {
-            self.arriving = None;
-            // Usually there is no such file.
-            drop(self.disk.remove(ARRIVING));
+        if let Some(arriving) = &self.arriving
+            && arriving.snapshot.last > last
+        {
+            return;
         }
+        self.arriving = None;
+        // Usually there is no such file. One that stays only takes space, and the next transfer replaces it.
+        drop(self.disk.remove(ARRIVING));
     }
 
     /// As [`install`](Snapshots::install), but without [`sync_names`](Snapshots::sync_names).
     pub(crate) fn install_file(&mut self, snapshot: &SnapshotMeta) -> io::Result<bool> {
-        let Some((_, mut file)) = self.arriving.take().filter(|(arrived, _)| arrived == snapshot) else {
+        let Some(Arriving { snapshot: arrived, mut file }) = self.arriving.take() else { return Ok(false) };
+        if arrived != *snapshot || file.length_bytes()? != snapshot.size_bytes {
             return Ok(false);
-        };
-        if file.length_bytes()? != snapshot.size_bytes
-            || sum(&file, snapshot.size_bytes)? != snapshot.checksum
-        {
+        }
+        if sum(&file, snapshot.size_bytes)? != snapshot.checksum {
             return Ok(false);
         }
         file.sync()?;
@@ -179,14 +198,11 @@ impl<D: Disk> Snapshots<D> {
         self.verify(snapshot)?;
         let name = snapshot_name(snapshot.last);
         let file = self.open_marked(snapshot)?;
-        let (last, _, from) = head(&file, snapshot.size_bytes).map_err(|error| {
-            let wrong = |error: DecodeError| damaged(name.clone(), error.offset as u64, error.reason).into();
-            error.downcast().map_or_else(|error| error, wrong)
-        })?;
-        if last != snapshot.last {
+        let head = Head::read(&file, snapshot.size_bytes).map_err(|error| as_corruption(&name, error))?;
+        if head.last != snapshot.last {
             return Err(damaged(name, 8, "the snapshot's last entry does not match its file name").into());
         }
-        state(&file, from, snapshot.size_bytes, read)
+        state(&file, head.state_offset, snapshot.size_bytes, read)
     }
 
     /// Whether a snapshot that the log has marked is there and intact.
@@ -195,11 +211,10 @@ impl<D: Disk> Snapshots<D> {
     /// As for [`load`](Snapshots::load).
     pub fn verify(&self, snapshot: &SnapshotMeta) -> io::Result<()> {
         let file = self.open_marked(snapshot)?;
-        if sum(&file, snapshot.size_bytes)? == snapshot.checksum {
-            Ok(())
-        } else {
-            Err(damaged(snapshot_name(snapshot.last), 0, WRONG_SUM).into())
+        if sum(&file, snapshot.size_bytes)? != snapshot.checksum {
+            return Err(damaged(snapshot_name(snapshot.last), 0, WRONG_SUM).into());
         }
+        Ok(())
     }
 
     /// Opens a snapshot that is as long as the log says.
@@ -212,14 +227,13 @@ impl<D: Disk> Snapshots<D> {
             }
             opened => opened?,
         };
-        match file.length_bytes()? {
-            length if length == snapshot.size_bytes => Ok(file),
-            length => {
-                let reason =
-                    format!("the snapshot has {length} bytes, but the log records {}", snapshot.size_bytes);
-                Err(damaged(name, length.min(snapshot.size_bytes), reason).into())
-            }
+        let length = file.length_bytes()?;
+        if length != snapshot.size_bytes {
+            let reason =
+                format!("the snapshot has {length} bytes, but the log records {}", snapshot.size_bytes);
+            return Err(damaged(name, length.min(snapshot.size_bytes), reason).into());
         }
+        Ok(file)
     }
 
     /// Removes the snapshots and images before this one. The durable log must already name it.
@@ -227,26 +241,44 @@ impl<D: Disk> Snapshots<D> {
     /// # Errors
     /// The disk failed.
     pub fn remove_before(&self, last: EntryId) -> io::Result<()> {
-        // Their names are in the order of what they end at.
         let marked = snapshot_name(last);
         let names = self.disk.names()?;
         let has_file = names.contains(&marked);
-        let is_old_image = |name| image_end(name).is_some_and(|end| end < last || (end == last && has_file));
-        let mut earlier =
-            names.iter().filter(|name| (is_snapshot(name) && **name < marked) || is_old_image(name));
-        earlier.try_for_each(|name| self.disk.remove(name))
+        for name in &names {
+            let is_old = match image_end(name) {
+                // Without a snapshot file, the image is the only copy of the state at this entry.
+                Some(end) if end == last => has_file,
+                Some(end) => end < last,
+                // The numbers in a name have a fixed width, so snapshots sort by their last entries.
+                None => is_snapshot(name) && *name < marked,
+            };
+            if is_old {
+                self.disk.remove(name)?;
+            }
+        }
+        Ok(())
     }
 }
 
-/// What stands before the state machine's bytes in a snapshot file of this size, and where those begin.
-///
-/// # Errors
-/// It is none (a [`DecodeError`]), or cannot be read.
-pub(crate) fn head(file: &impl DiskFile, size_bytes: u64) -> io::Result<(EntryId, Configuration, u64)> {
-    let mut bytes = Vec::new();
-    piece(file, 0, size_bytes, &mut bytes)?;
-    let (last, configuration, state) = open_snapshot_file(&bytes)?;
-    Ok((last, configuration, (bytes.len() - state.len()) as u64))
+/// What precedes the state machine's bytes in a snapshot file.
+pub(crate) struct Head {
+    pub(crate) last: EntryId,
+    pub(crate) configuration: Configuration,
+    /// Where those bytes begin.
+    pub(crate) state_offset: u64,
+}
+
+impl Head {
+    /// Reads the head of a snapshot file of this size.
+    ///
+    /// # Errors
+    /// The file is not a snapshot (a [`DecodeError`]), or cannot be read.
+    pub(crate) fn read(file: &impl DiskFile, size_bytes: u64) -> io::Result<Head> {
+        let mut bytes = Vec::new();
+        piece(file, 0, size_bytes, &mut bytes)?;
+        let (last, configuration, state) = open_snapshot_file(&bytes)?;
+        Ok(Head { last, configuration, state_offset: (bytes.len() - state.len()) as u64 })
+    }
 }
 
 /// Has the state machine's bytes read, piece by piece: those from `from` on to the end.
@@ -280,6 +312,14 @@ const WRONG_SUM: &str = "the snapshot's checksum does not match the one in the l
 
 fn damaged(file: String, offset_bytes: u64, reason: impl Into<String>) -> Corruption {
     Corruption { kind: Kind::Altered, file, offset_bytes, reason: reason.into(), remedy: PUT_BACK }
+}
+
+/// Turns a [`DecodeError`] into the corruption of this file. Other errors stay as they are.
+fn as_corruption(file: &str, error: io::Error) -> io::Error {
+    match error.downcast::<DecodeError>() {
+        Ok(error) => damaged(file.to_owned(), error.offset as u64, error.reason).into(),
+        Err(error) => error,
+    }
 }
 
 /// The CRC-32C of a file.
