@@ -40,9 +40,13 @@ impl Files<'_> {
 
     /// Empties a directory that a failed join has only locked and marked. Talos then passes its `--initial-*` flags again.
     pub(super) fn leave_empty(&self) {
-        if self.disk.names().is_ok_and(|names| names.iter().all(|name| name == LOCK || name == JOINING)) {
-            // The mark goes last, because it guards a directory that is not empty.
-            drop(self.disk.remove(LOCK).and_then(|()| fs::remove_file(self.path.join(JOINING))));
+        let Ok(names) = self.disk.names() else { return };
+        if names.iter().any(|name| name != LOCK && name != JOINING) {
+            return;
+        }
+        // The mark goes last, because it guards a directory that is not empty.
+        if self.disk.remove(LOCK).is_ok() {
+            drop(fs::remove_file(self.path.join(JOINING)));
         }
     }
 
@@ -118,10 +122,11 @@ impl directory::Files for Files<'_> {
     }
 
     fn force_marker(&self) -> Result<Option<ForceMarker>, ServeError> {
-        let cluster_of = |name: String| u64::from_str_radix(&name[FORCE_PREFIX.len()..], 16);
-        Ok(self
-            .mark(FORCE_PREFIX)?
-            .map(|name| cluster_of(name).map_or(ForceMarker::Spent, ForceMarker::Leaves)))
+        let Some(name) = self.mark(FORCE_PREFIX)? else { return Ok(None) };
+        Ok(Some(match u64::from_str_radix(&name[FORCE_PREFIX.len()..], 16) {
+            Ok(cluster) => ForceMarker::Leaves(cluster),
+            Err(_) => ForceMarker::Spent,
+        }))
     }
 
     fn set_force_marker(&mut self, marker: Option<ForceMarker>) -> Result<(), ServeError> {

@@ -8,10 +8,10 @@
 
 use std::io;
 
-use crate::core::codec::{DecodeError, Reader, Wire, Writer};
+use crate::core::codec::{Reader, Wire, Writer};
 use crate::core::raft::{Bytes, Durable, EntryId};
 use crate::server::node::storage::corruption::{Corruption, GO_ON_WITHOUT, Kind};
-use crate::server::node::storage::disk::{Disk, DiskFile};
+use crate::server::node::storage::disk::{Disk, DiskFile, is_full};
 use crate::server::node::storage::two_slot::TwoSlotFile;
 
 const FILE: &str = "committed";
@@ -31,16 +31,16 @@ impl<F: DiskFile> AppliedHint<F> {
     /// # Errors
     /// The disk failed. On a full disk the member runs without a hint.
     pub(crate) fn open(disk: &impl Disk<File = F>, log: u64) -> io::Result<(AppliedHint<F>, EntryId)> {
-        let (file, committed) = match TwoSlotFile::open(disk, FILE) {
-            Ok(Some((file, content))) => (Some(file), of(&content, log)),
-            // A crash may have spoiled all of it, since it is not synced.
-            Ok(None) | Err(_) => match TwoSlotFile::create(disk, FILE, &to_bytes(log, EntryId::ZERO)) {
-                Ok(file) => (Some(file), EntryId::ZERO),
-                Err(error) if crate::server::node::storage::disk::is_full(&error) => (None, EntryId::ZERO),
-                Err(error) => return Err(error),
-            },
+        // The file is not synced, so a crash may have corrupted both slots. It is then replaced as if it were missing.
+        if let Ok(Some((file, content))) = TwoSlotFile::open(disk, FILE) {
+            return Ok((AppliedHint { file: Some(file), log }, of(&content, log)));
+        }
+        let file = match TwoSlotFile::create(disk, FILE, &to_bytes(log, EntryId::ZERO)) {
+            Ok(file) => Some(file),
+            Err(error) if is_full(&error) => None,
+            Err(error) => return Err(error),
         };
-        Ok((AppliedHint { file, log }, committed))
+        Ok((AppliedHint { file, log }, EntryId::ZERO))
     }
 
     /// Updates the hint. Errors are ignored: the log detects a failed disk.
@@ -58,7 +58,10 @@ pub struct Found(Option<Vec<u8>>);
 impl Found {
     /// Reads the hint. Beside a running member, read it before the log, because the member writes the log first.
     pub fn read(disk: &impl Disk) -> Found {
-        Found(TwoSlotFile::open(disk, FILE).ok().flatten().map(|(_, content)| content))
+        match TwoSlotFile::open(disk, FILE) {
+            Ok(Some((_, content))) => Found(Some(content)),
+            Ok(None) | Err(_) => Found(None),
+        }
     }
 
     /// The hint for the log with this id. Zero if there is none, or if it belongs to another log.
@@ -97,12 +100,12 @@ fn to_bytes(log: u64, committed: EntryId) -> Vec<u8> {
 
 /// Decodes the hint. One of another log or of an unknown version counts as zero.
 fn of(content: &[u8], log: u64) -> EntryId {
-    let mut reader = Reader::new(content);
-    let mut read = || {
-        let is_own = reader.take(MAGIC.len())? == MAGIC && reader.u64()? == log;
-        Ok::<_, DecodeError>(if is_own { EntryId::decode(&mut reader)? } else { EntryId::ZERO })
-    };
-    read().unwrap_or(EntryId::ZERO)
+    let Some(fields) = content.strip_prefix(MAGIC) else { return EntryId::ZERO };
+    let mut reader = Reader::new(fields);
+    if reader.u64() != Ok(log) {
+        return EntryId::ZERO;
+    }
+    EntryId::decode(&mut reader).unwrap_or(EntryId::ZERO)
 }
 
 #[cfg(test)]

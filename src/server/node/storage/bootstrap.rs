@@ -89,6 +89,7 @@ pub(crate) fn create_member_with<D: Disk>(
     member_file::create(disk, &Record::new(*identity, *directory), Meta::of(*state)?.level)?;
     let last = state.position().applied;
     let voters = Configuration::of_voters(members.iter().copied());
+    // A log that starts before the first entry names no snapshot, so it needs no file.
     let (size_bytes, checksum) =
         if last == EntryId::ZERO { (0, 0) } else { Snapshots::new(disk).write(last, &voters, content)? };
     let base = Durable {
@@ -112,7 +113,7 @@ pub fn replace<D: Disk>(disk: &D, member: &NewMember<'_>) -> io::Result<()> {
         return Err(io::Error::new(io::ErrorKind::AlreadyExists, reason));
     }
     let staged = Staged(disk);
-    // Of an attempt that was interrupted.
+    // An attempt that was interrupted before its commit point has left files, which must not become the member's.
     staged.clear()?;
     if let Err(error) = create_member(&staged, member) {
         drop(staged.clear());
@@ -127,24 +128,12 @@ pub fn replace<D: Disk>(disk: &D, member: &NewMember<'_>) -> io::Result<()> {
 /// # Errors
 /// The disk failed. The call can be repeated.
 pub fn finish(disk: &impl Disk) -> io::Result<()> {
-    let log = segment_name(1);
     let names = disk.names()?;
-    let staged_log = format!("{STAGED_PREFIX}{log}");
-    if names.contains(&staged_log) {
-        for name in names.iter().filter(|name| is_member_file(name)) {
-            disk.rename(name, &format!("{BEFORE}/{name}"))?;
-        }
-        disk.sync_names()?;
-        disk.rename(&staged_log, COMMITTED_LOG)?;
-        disk.sync_names()?;
+    if names.contains(&staged_log()) {
+        archive_old_files(disk, &names)?;
     }
     if is_recovering(disk)? {
-        for name in Staged(disk).names()? {
-            disk.rename(&format!("{STAGED_PREFIX}{name}"), &name)?;
-        }
-        disk.sync_names()?;
-        disk.rename(COMMITTED_LOG, &log)?;
-        disk.sync_names()?;
+        install_staged_files(disk)?;
     }
     if is_unused(disk)? {
         remove_member_files(disk)?;
@@ -152,17 +141,48 @@ pub fn finish(disk: &impl Disk) -> io::Result<()> {
     Ok(())
 }
 
+/// The name of the staged log, whose creation is the commit point.
+fn staged_log() -> String {
+    format!("{STAGED_PREFIX}{}", segment_name(1))
+}
+
+/// Moves the member's files among `names` to [`BEFORE`].
+fn archive_old_files(disk: &impl Disk, names: &[String]) -> io::Result<()> {
+    for name in names.iter().filter(|name| is_member_file(name)) {
+        disk.rename(name, &format!("{BEFORE}/{name}"))?;
+    }
+    disk.sync_names()?;
+    // This step is repeated as long as the log has its staged name, and would then archive the new files too. So the
+    // log loses that name before any of them gets its own.
+    disk.rename(&staged_log(), COMMITTED_LOG)?;
+    disk.sync_names()
+}
+
+/// Gives the staged files their final names.
+fn install_staged_files(disk: &impl Disk) -> io::Result<()> {
+    for name in Staged(disk).names()? {
+        disk.rename(&format!("{STAGED_PREFIX}{name}"), &name)?;
+    }
+    disk.sync_names()?;
+    // A directory with a log counts as recovered, so the log gets its name after all other names are durable.
+    disk.rename(COMMITTED_LOG, &segment_name(1))?;
+    disk.sync_names()
+}
+
 /// Whether a recovery has reached its commit point and is not finished.
 pub(crate) fn is_recovering(disk: &impl Disk) -> io::Result<bool> {
-    let first = segment_name(1);
     let names = disk.names()?;
-    if names.contains(&format!("{STAGED_PREFIX}{first}")) {
+    if names.contains(&staged_log()) {
         return Ok(true);
     }
+    if !names.iter().any(|name| name == COMMITTED_LOG) {
+        return Ok(false);
+    }
     // A user's file may have the same name. Ours is a segment, and the only one in the directory.
-    Ok(names.iter().any(|name| name == COMMITTED_LOG)
-        && names.iter().all(|name| layout::segment_number(name).is_none())
-        && magic(disk, COMMITTED_LOG).is_ok_and(|magic| magic == *SEGMENT_MAGIC))
+    if names.iter().any(|name| layout::segment_number(name).is_some()) {
+        return Ok(false);
+    }
+    Ok(magic(disk, COMMITTED_LOG).is_ok_and(|magic| magic == *SEGMENT_MAGIC))
 }
 
 /// The first file that dkv did not write, if the directory holds no member. A new member must not be created there.
@@ -246,15 +266,18 @@ pub struct Survivor {
 /// # Errors
 /// The directory holds no member, is corrupt, or cannot be read.
 pub fn read_survivor<D: Disk>(disk: &D) -> io::Result<Survivor> {
-    let no_member =
-        || io::Error::new(io::ErrorKind::NotFound, "not a data directory: the file `member` is missing");
-    let Record { identity, .. } = Record::read(disk)?.ok_or_else(no_member)?;
-    let known = applied_hint::Found::read(disk);
+    let Some(Record { identity, .. }) = Record::read(disk)? else {
+        let reason = "not a data directory: the file `member` is missing";
+        return Err(io::Error::new(io::ErrorKind::NotFound, reason));
+    };
+    let hint = applied_hint::Found::read(disk);
     let (summary, durable) = inspect(disk, |_| ()).map_err(io::Error::other)?;
-    let known = known.in_log(summary.log);
+    let known = hint.in_log(summary.log);
     let mut store = StateMachine::<_>::open(start::inspect(disk, summary.log, &durable)?);
     let mut configuration = replay(&mut store, &durable, known, |_| Ok::<_, ServerError>(()))?.configuration;
     let committed = store.applied();
+
+    // The lost members may have committed and acknowledged any later entry, so the recovery keeps them all.
     for entry in durable.entries.iter().filter(|entry| entry.id.index > committed.index) {
         if let Payload::Configuration(later) = &entry.payload {
             configuration.clone_from(later);
@@ -266,7 +289,7 @@ pub fn read_survivor<D: Disk>(disk: &D) -> io::Result<Survivor> {
         configuration,
         committed,
         last: durable.last(),
-        lost: Some(known).filter(|known| !durable.covers(*known)),
+        lost: if durable.covers(known) { None } else { Some(known) },
         state: store.engine().clone(),
     })
 }

@@ -35,11 +35,15 @@ pub(crate) fn remove_member_files(disk: &impl Disk) -> io::Result<()> {
     let (segments, mut others): (Vec<_>, Vec<_>) =
         names.into_iter().partition(|name| segment_number(name).is_some());
     others.sort_by_key(|name| name != MEMBER);
-    for names in [others, segments] {
-        names.iter().try_for_each(|name| disk.remove(name))?;
-        disk.sync_names()?;
+    remove_durably(disk, &others)?;
+    remove_durably(disk, &segments)
+}
+
+fn remove_durably(disk: &impl Disk, names: &[String]) -> io::Result<()> {
+    for name in names {
+        disk.remove(name)?;
     }
-    Ok(())
+    disk.sync_names()
 }
 
 /// What a data directory holds.
@@ -87,26 +91,33 @@ pub(crate) fn foreign_names(disk: &impl Disk) -> io::Result<Vec<String>> {
         Ok(Some(_)) => return Ok(Vec::new()),
         Ok(None) => {}
     }
-    let is_ballot = |name: &str| {
-        name == "bootstrap-writing"
-            || (name == BOOTSTRAP && matches!(TwoSlotFile::open(disk, name), Ok(Some(_))))
-    };
-    let is_ignored = |name: &str| {
-        name.starts_with('.')
-            || ["lost+found", LOCK, BEFORE].contains(&name)
-            || is_ballot(name)
-            || is_settings_file(name)
-    };
-    // Without a log, a name alone does not show that a file is dkv's.
-    let is_own = |name: &str| if has_log { is_member_file(name) } else { is_first_file(disk, name) };
-    names.retain(|name| !is_ignored(name) && !is_own(name) && !COMPANIONS.contains(&name.as_str()));
+    names.retain(|name| !is_known(disk, name, has_log));
     Ok(names)
+}
+
+/// Whether a file may be in a directory that has no `member` file.
+fn is_known(disk: &impl Disk, name: &str, has_log: bool) -> bool {
+    if name.starts_with('.') || name == "lost+found" || COMPANIONS.contains(&name) {
+        return true;
+    }
+    if [LOCK, BEFORE, "bootstrap-writing"].contains(&name) || is_settings_file(name) {
+        return true;
+    }
+    // A user's file may have this name too, so the content must be valid.
+    if name == BOOTSTRAP {
+        return matches!(TwoSlotFile::open(disk, name), Ok(Some(_)));
+    }
+    // Without a log, a name alone does not show that a file is dkv's.
+    if has_log { is_member_file(name) } else { is_first_file(disk, name) }
 }
 
 /// Whether the error says that `member` is not a member file.
 fn is_unrecognized(error: &io::Error) -> bool {
-    let damage = error.get_ref().and_then(|error| error.downcast_ref::<Corruption>());
-    error.kind() == io::ErrorKind::IsADirectory || damage.is_some_and(|damage| damage.kind == Kind::Altered)
+    if error.kind() == io::ErrorKind::IsADirectory {
+        return true;
+    }
+    let Some(cause) = error.get_ref() else { return false };
+    matches!(cause.downcast_ref(), Some(Corruption { kind: Kind::Altered, .. }))
 }
 
 /// Whether an interrupted first start left this file. It then begins with zeros or with a segment header.

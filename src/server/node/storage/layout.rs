@@ -51,7 +51,11 @@ pub(super) const FIXED_NAMES: &[&str] = &[
 
 /// Parses a number in a file name. It has exactly 20 digits.
 fn number(digits: &str) -> Option<u64> {
-    digits.parse().ok().filter(|_| digits.len() == 20 && !digits.starts_with('+'))
+    // `parse` accepts a sign, which dkv never writes.
+    if digits.len() != 20 || digits.starts_with('+') {
+        return None;
+    }
+    digits.parse().ok()
 }
 
 pub(crate) fn segment_name(number: u64) -> String {
@@ -119,6 +123,7 @@ pub(crate) fn token_name(digest: u64) -> String {
 /// The digest that a file of this name records, if it is the record of a token.
 pub(crate) fn token_of_file(name: &str) -> Option<u64> {
     let digest = u64::from_str_radix(name.strip_prefix(TOKEN_PREFIX)?, 16).ok()?;
+    // The parser accepts other spellings of a number too, and dkv has written only this one.
     (name == token_name(digest)).then_some(digest)
 }
 

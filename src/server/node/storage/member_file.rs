@@ -39,10 +39,9 @@ impl Record {
         let Record { identity: Identity { cluster, member }, start, others } = self;
         let mut bytes = MAGICS[usize::from(level.number()) - 1].to_vec();
         bytes.put_u64(*cluster);
-        let own = [(member, start)];
-        let starts = own.into_iter().chain(others);
-        for (member, Incarnation { directory, generation, token }) in starts {
-            [member.0, *directory, *generation, *token].into_iter().for_each(|word| bytes.put_u64(word));
+        put_start(*member, start, &mut bytes);
+        for (member, start) in others {
+            put_start(*member, start, &mut bytes);
         }
         bytes
     }
@@ -89,6 +88,13 @@ fn level_of(content: &[u8]) -> Option<Level> {
     (1..).zip(MAGICS).find(|(_, magic)| content.starts_with(*magic)).map(|(number, _)| Level(number))
 }
 
+fn put_start(member: NodeId, start: &Incarnation, out: &mut Vec<u8>) {
+    out.put_u64(member.0);
+    out.put_u64(start.directory);
+    out.put_u64(start.generation);
+    out.put_u64(start.token);
+}
+
 fn start(reader: &mut Reader<'_>) -> Result<(NodeId, Incarnation), DecodeError> {
     let member = NodeId(reader.u64()?);
     Ok((member, Incarnation { directory: reader.u64()?, generation: reader.u64()?, token: reader.u64()? }))
@@ -105,22 +111,23 @@ pub(crate) fn create<D: Disk>(disk: &D, record: &Record, level: Level) -> io::Re
 
 /// Opens the file for writing, if it exists.
 pub(crate) fn open<D: Disk>(disk: &D) -> io::Result<Option<Found<D::File>>> {
-    let damage = |kind, offset_bytes, reason: String, remedy| {
-        io::Error::from(Corruption { kind, file: FILE.to_owned(), offset_bytes, reason, remedy })
-    };
     let Some((file, content)) = TwoSlotFile::open(disk, FILE)? else { return Ok(None) };
-    let level = level_of(&content).unwrap_or(Level::FIRST);
-    if let Some(version) = other_version(&content, MAGICS[0]).filter(|_| level == Level::FIRST) {
-        return Err(damage(
-            Kind::OtherVersion,
-            0,
-            format!("unsupported format version {version}"),
-            USE_ITS_VERSION,
-        ));
+    let level = level_of(&content);
+    // Each level has its own version, so only a version that belongs to no known level is unsupported.
+    if level.is_none()
+        && let Some(version) = other_version(&content, MAGICS[0])
+    {
+        let reason = format!("unsupported format version {version}");
+        return Err(damage(Kind::OtherVersion, 0, reason, USE_ITS_VERSION));
     }
     let record = Record::of(&content)
         .map_err(|error| damage(Kind::Altered, error.offset as u64, error.reason.to_owned(), PUT_BACK))?;
+    let level = level.expect("a record is decoded only after a known magic number");
     Ok(Some(Found { file, record, level }))
+}
+
+fn damage(kind: Kind, offset_bytes: u64, reason: String, remedy: &'static str) -> io::Error {
+    Corruption { kind, file: FILE.to_owned(), offset_bytes, reason, remedy }.into()
 }
 
 impl Identity {
@@ -130,18 +137,18 @@ impl Identity {
     /// It belongs to another member.
     pub(crate) fn owns(self, record: &Record) -> io::Result<()> {
         let found = record.identity;
-        let reason = match found {
-            _ if found == self => return Ok(()),
-            Identity { cluster, member } if cluster == self.cluster => {
-                format!(
-                    "the data directory belongs to member {member:x}, not to member {:x}: check --name \
-                     and --data-dir",
-                    self.member
-                )
-            }
-            _ => "the data directory belongs to another cluster: check --data-dir, --initial-cluster and \
-                 --initial-cluster-token"
-                .to_owned(),
+        if found == self {
+            return Ok(());
+        }
+        let reason = if found.cluster == self.cluster {
+            format!(
+                "the data directory belongs to member {:x}, not to member {:x}: check --name and --data-dir",
+                found.member, self.member
+            )
+        } else {
+            "the data directory belongs to another cluster: check --data-dir, --initial-cluster and \
+             --initial-cluster-token"
+                .to_owned()
         };
         Err(io::Error::new(io::ErrorKind::InvalidData, reason))
     }

@@ -45,8 +45,12 @@ impl Pulse {
 
     /// Whether the thread has been busy without progress since the `previous` sample, which this updates.
     pub(crate) fn is_stuck(&self, previous: &mut Option<u64>) -> bool {
-        let beats = (self.busy.load(Ordering::Relaxed) > 0).then(|| self.beats.load(Ordering::Relaxed));
-        std::mem::replace(previous, beats) == beats && beats.is_some()
+        if self.busy.load(Ordering::Relaxed) == 0 {
+            *previous = None;
+            return false;
+        }
+        let beats = self.beats.load(Ordering::Relaxed);
+        previous.replace(beats) == Some(beats)
     }
 }
 

@@ -57,18 +57,16 @@ impl<F: DiskFile> TwoSlotFile<F> {
         name: &str,
     ) -> io::Result<Option<(TwoSlotFile<F>, Vec<u8>)>> {
         let Some((file, bytes)) = read(disk, name)? else { return Ok(None) };
-        let latest = bytes.chunks(SLOT_BYTES).filter_map(content_of).max_by_key(|(sequence, _)| *sequence);
-        let Some((sequence, content)) = latest else {
+        let latest = bytes.chunks(SLOT_BYTES).filter_map(Slot::decode).max_by_key(|slot| slot.sequence);
+        let Some(Slot { sequence, content }) = latest else {
             let file = name.to_owned();
             let reason = "both slots of the file are corrupt".to_owned();
             return Err(
                 Corruption { kind: Kind::Altered, file, offset_bytes: 0, reason, remedy: PUT_BACK }.into()
             );
         };
-        let content = content.to_vec();
-        let last_used = bytes.chunks(SLOT_BYTES).filter_map(|slot| slot.iter().rposition(|byte| *byte != 0));
-        let used_bytes = last_used.max().map_or(0, |offset| offset + 1);
-        Ok(Some((TwoSlotFile { file, sequence, used_bytes }, content)))
+        let used_bytes = bytes.chunks(SLOT_BYTES).map(length_without_zeros).max().unwrap_or(0);
+        Ok(Some((TwoSlotFile { file, sequence, used_bytes }, content.to_vec())))
     }
 
     /// Changes the content, durably.
@@ -100,7 +98,9 @@ impl<F: DiskFile> TwoSlotFile<F> {
         slot.put_u32(checksum(sequence, content));
         slot.extend_from_slice(content);
         slot.resize(self.used_bytes, 0);
-        self.file.write_at(sequence % 2 * SLOT_BYTES as u64, &slot).map_err(explain_overwrite)?;
+        assert!(slot.len() <= SLOT_BYTES, "a write must not reach the slot with the previous content");
+        let offset = sequence % 2 * SLOT_BYTES as u64;
+        self.file.write_at(offset, &slot).map_err(explain_overwrite)?;
         self.sequence = sequence;
         Ok(())
     }
@@ -125,25 +125,50 @@ fn read<D: Disk>(disk: &D, name: &str) -> io::Result<Option<(D::File, Vec<u8>)>>
 /// The file cannot be read.
 pub(crate) fn is_half_damaged(disk: &impl Disk, name: &str) -> io::Result<bool> {
     let Some((_, bytes)) = read(disk, name)? else { return Ok(false) };
-    let (intact, others): (Vec<_>, Vec<_>) =
-        bytes.chunks(SLOT_BYTES).partition(|slot| content_of(slot).is_some());
-    Ok(!intact.is_empty() && others.concat().iter().any(|byte| *byte != 0))
+    let mut has_valid = false;
+    let mut has_corrupt = false;
+    for slot in bytes.chunks(SLOT_BYTES) {
+        if Slot::decode(slot).is_some() {
+            has_valid = true;
+        } else if length_without_zeros(slot) > 0 {
+            // A new file has one slot of zeros, so only other bytes show corruption.
+            has_corrupt = true;
+        }
+    }
+    Ok(has_valid && has_corrupt)
+}
+
+/// The length of a slot without the zeros at its end.
+fn length_without_zeros(slot: &[u8]) -> usize {
+    slot.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1)
 }
 
 fn checksum(sequence: u64, content: &[u8]) -> u32 {
     let mut salt = Vec::with_capacity(16);
-    [sequence, content.len() as u64].into_iter().for_each(|word| salt.put_u64(word));
+    salt.put_u64(sequence);
+    salt.put_u64(content.len() as u64);
     Crc32c::new().update(&salt).update(content).finish()
 }
 
-/// The sequence number and the content of a valid slot.
-fn content_of(slot: &[u8]) -> Option<(u64, &[u8])> {
-    let mut reader = Reader::new(slot);
-    let sequence = reader.u64().ok()?;
-    let length = reader.u32().ok()?;
-    let expected = reader.u32().ok()?;
-    let content = reader.take(length as usize).ok()?;
-    (sequence > 0 && checksum(sequence, content) == expected).then_some((sequence, content))
+/// A valid slot.
+struct Slot<'a> {
+    sequence: u64,
+    content: &'a [u8],
+}
+
+impl Slot<'_> {
+    fn decode(bytes: &[u8]) -> Option<Slot<'_>> {
+        let mut reader = Reader::new(bytes);
+        let sequence = reader.u64().ok()?;
+        let length = reader.u32().ok()?;
+        let expected = reader.u32().ok()?;
+        let content = reader.take(length as usize).ok()?;
+        // The first write has sequence number 1, so a slot with 0 was never written.
+        if sequence == 0 || checksum(sequence, content) != expected {
+            return None;
+        }
+        Some(Slot { sequence, content })
+    }
 }
 
 #[cfg(test)]

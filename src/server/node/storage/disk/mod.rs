@@ -182,13 +182,20 @@ pub fn is_full(error: &io::Error) -> bool {
 
 /// The free space of the file system that holds `path`, if that reports its size.
 pub(crate) fn free_bytes(path: &Path) -> Option<u64> {
-    let system = nix::sys::statvfs::statvfs(path).ok().filter(|system| system.blocks() > 0)?;
-    (u128::from(system.blocks_available()) * u128::from(system.fragment_size())).try_into().ok()
+    let system = nix::sys::statvfs::statvfs(path).ok()?;
+    if system.blocks() == 0 {
+        return None;
+    }
+    let free_bytes = u128::from(system.blocks_available()) * u128::from(system.fragment_size());
+    free_bytes.try_into().ok()
 }
 
 /// Fails as a full disk does, if the file system that holds `path` has less free space than this.
 pub(crate) fn require_space(path: &Path, needed_bytes: u64) -> io::Result<()> {
-    let Some(free_bytes) = free_bytes(path).filter(|free| *free < needed_bytes) else { return Ok(()) };
+    let Some(free_bytes) = free_bytes(path) else { return Ok(()) };
+    if free_bytes >= needed_bytes {
+        return Ok(());
+    }
     let error = io::Error::from(nix::errno::Errno::ENOSPC);
     let needed = needed_bytes.div_ceil(1 << 20);
     let message = format!("{error}: at least {needed} MiB are needed, and {} MiB are free", free_bytes >> 20);
@@ -220,10 +227,12 @@ const OWNER_ONLY_FILE: u32 = 0o600;
 /// # Errors
 /// The file cannot be created.
 pub fn create_for_owner(path: &Path) -> io::Result<fs::File> {
-    match fs::remove_file(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => OpenOptions::new().create_new(true).write(true).mode(OWNER_ONLY_FILE).open(path),
+    if let Err(error) = fs::remove_file(path)
+        && error.kind() != io::ErrorKind::NotFound
+    {
+        return Err(error);
     }
+    OpenOptions::new().create_new(true).write(true).mode(OWNER_ONLY_FILE).open(path)
 }
 
 /// Creates a directory that only its owner can read.
@@ -246,8 +255,11 @@ pub(crate) fn access_remedy(error: &io::Error) -> &'static str {
 
 /// Makes the directory entry of `path` durable.
 pub(crate) fn sync_parent(path: &Path) -> io::Result<()> {
-    let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
-    match fs::File::open(parent.unwrap_or(Path::new("."))) {
+    let parent = match path.parent() {
+        Some(parent) if !parent.as_os_str().is_empty() => parent,
+        _ => Path::new("."),
+    };
+    match fs::File::open(parent) {
         // A user may be allowed to create entries in a directory without being allowed to open it.
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
         parent => parent?.sync_all(),
@@ -338,13 +350,11 @@ impl Directory {
     /// The name is taken ([`io::ErrorKind::AlreadyExists`]), or the directory cannot be created.
     pub fn make_directory(&self, name: &str) -> io::Result<()> {
         let path = self.path.join(name);
-        match create_directory_for_owner(&path) {
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => match fs::read_dir(&path)?.next() {
-                None => Ok(()),
-                Some(_) => Err(error),
-            },
-            made => made.and_then(|()| self.sync_names()),
+        let Err(error) = create_directory_for_owner(&path) else { return self.sync_names() };
+        if error.kind() == io::ErrorKind::AlreadyExists && fs::read_dir(&path)?.next().is_none() {
+            return Ok(());
         }
+        Err(error)
     }
 
     /// Opens a directory read-only, without locking it.
@@ -364,8 +374,10 @@ impl Disk for Directory {
     fn names(&self) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
         for entry in fs::read_dir(&self.path)? {
-            // A name that is no text is none of ours.
-            names.extend(entry?.file_name().into_string());
+            // dkv's names are ASCII, so a name that is not UTF-8 is not one of them.
+            if let Ok(name) = entry?.file_name().into_string() {
+                names.push(name);
+            }
         }
         names.sort();
         Ok(names)

@@ -51,11 +51,17 @@ impl Drop for Tracker {
 #[derive(Debug, Default)]
 struct State {
     files: BTreeMap<String, Arc<Tracked>>,
-    /// The last entry and the size of the newest snapshot.
-    snapshot: Option<(EntryId, u64)>,
+    /// The newest snapshot.
+    snapshot: Option<SnapshotFile>,
     latest_batch: Option<BatchHeader>,
     /// The latest batch at the previous check. A batch that was written after an overwrite does not reveal it.
     earlier_batch: Option<BatchHeader>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct SnapshotFile {
+    last: EntryId,
+    length_bytes: u64,
 }
 
 #[derive(Debug)]
@@ -104,10 +110,12 @@ impl Change {
 /// Checks that `path` exists, and leads to the `open` file if there is one.
 fn locate(path: &Path, open: Option<&File>) -> Result<Metadata, Change> {
     let found = fs::metadata(path)?;
-    match open.map(File::metadata).transpose()? {
-        Some(open) if (open.dev(), open.ino()) != (found.dev(), found.ino()) => Err(Change::Replaced),
-        _ => Ok(found),
+    let Some(open) = open else { return Ok(found) };
+    let open = open.metadata()?;
+    if open.dev() != found.dev() || open.ino() != found.ino() {
+        return Err(Change::Replaced);
     }
+    Ok(found)
 }
 
 impl Tracked {
@@ -140,20 +148,32 @@ impl Tracker {
     /// Starts to track the file with this name, if it is the `member` file, a log segment or a snapshot.
     pub(super) fn track(&self, name: &str) -> io::Result<()> {
         if let Some(last) = snapshot_end(name) {
-            let length_bytes = fs::metadata(self.path.join(name))?.len();
-            let newest = &mut self.state().snapshot;
-            *newest = newest.filter(|(known, _)| *known >= last).or(Some((last, length_bytes)));
+            return self.track_snapshot(name, last);
         }
-        if (name != MEMBER && segment_number(name).is_none()) || self.state().files.contains_key(name) {
+        let is_needed = name == MEMBER || segment_number(name).is_some();
+        if !is_needed || self.state().files.contains_key(name) {
             return Ok(());
         }
         let file = File::open(self.path.join(name))?;
         let tracked = Tracked { length_bytes: file.metadata()?.len(), file: Some(file) };
         let mut state = self.state();
         state.files.insert(name.to_owned(), Arc::new(tracked));
-        let older = state.files.iter_mut().rev().filter(|(name, _)| *name != MEMBER).skip(1);
-        for (_, segment) in older.filter(|(_, segment)| segment.file.is_some()) {
-            *segment = Arc::new(Tracked { length_bytes: segment.length_bytes, file: None });
+        // Segments sort by their numbers, and only the newest one keeps its file open.
+        let segments = state.files.iter_mut().filter(|(name, _)| *name != MEMBER);
+        for (_, older) in segments.rev().skip(1) {
+            if older.file.is_some() {
+                *older = Arc::new(Tracked { length_bytes: older.length_bytes, file: None });
+            }
+        }
+        Ok(())
+    }
+
+    fn track_snapshot(&self, name: &str, last: EntryId) -> io::Result<()> {
+        let length_bytes = fs::metadata(self.path.join(name))?.len();
+        let mut state = self.state();
+        // A file that is opened again keeps its first size. Otherwise a truncation in between would go unnoticed.
+        if state.snapshot.is_none_or(|newest| newest.last < last) {
+            state.snapshot = Some(SnapshotFile { last, length_bytes });
         }
         Ok(())
     }
@@ -162,7 +182,7 @@ impl Tracker {
     pub(super) fn forget(&self, name: &str) {
         let mut state = self.state();
         state.files.remove(name);
-        state.snapshot.take_if(|(last, _)| Some(*last) == snapshot_end(name));
+        state.snapshot.take_if(|newest| Some(newest.last) == snapshot_end(name));
     }
 
     /// Records a batch that the log has made durable.
@@ -183,17 +203,19 @@ impl Tracker {
     /// Something is not in place. The message names it and the remedy.
     pub(crate) fn check(&self) -> io::Result<()> {
         self.check_directory()?;
-        let (files, batches) = {
-            let mut state = self.state();
-            let batches: Vec<_> = state.earlier_batch.into_iter().chain(state.latest_batch).collect();
-            state.earlier_batch = state.latest_batch;
-            (state.files.clone(), batches)
-        };
+        let mut state = self.state();
+        let batches: Vec<_> = state.earlier_batch.into_iter().chain(state.latest_batch).collect();
+        state.earlier_batch = state.latest_batch;
+        let files = state.files.clone();
+        drop(state);
+
         for (name, tracked) in files {
             let path = self.path.join(&name);
-            if let Err(change) = tracked.check(&path, &batches)
-                && self.state().files.get(&name).is_some_and(|now| Arc::ptr_eq(now, &tracked))
-            {
+            let Err(change) = tracked.check(&path, &batches) else { continue };
+            // dkv forgets a file before it renames or removes it. So only a file that is still tracked was changed by
+            // another program.
+            let is_tracked = self.state().files.get(&name).is_some_and(|now| Arc::ptr_eq(now, &tracked));
+            if is_tracked {
                 return Err(change.of(&path));
             }
         }
@@ -204,7 +226,7 @@ impl Tracker {
 
     /// The newest snapshot and what happened to its file, if that is gone or has another size.
     pub(crate) fn lost_snapshot(&self) -> Option<(EntryId, String)> {
-        let (last, length_bytes) = self.state().snapshot?;
+        let SnapshotFile { last, length_bytes } = self.state().snapshot?;
         let path = self.path.join(snapshot_name(last));
         let what = match locate(&path, None) {
             Ok(found) if found.len() == length_bytes => return None,
