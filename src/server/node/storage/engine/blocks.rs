@@ -66,7 +66,11 @@ impl Readers {
             Readers::Shared(file) => read(file),
             Readers::Pooled(files, next) => {
                 let idle = files.iter().find_map(|file| file.try_lock().ok());
-                read(&*idle.unwrap_or_else(|| lock(&files[next.fetch_add(1, Ordering::Relaxed) % READERS])))
+                let file = match idle {
+                    Some(file) => file,
+                    None => lock(&files[next.fetch_add(1, Ordering::Relaxed) % READERS]),
+                };
+                read(&*file)
             }
         }
     }
@@ -80,7 +84,7 @@ pub(super) struct Blocks {
     /// `None` if the file is read-only.
     writer: Option<Mutex<AnyFile>>,
     state: Mutex<State>,
-    first_error: OnceLock<(io::ErrorKind, String)>,
+    first_error: OnceLock<io::Error>,
 }
 
 /// No I/O happens under the lock of this state.
@@ -117,6 +121,11 @@ fn sum_range(block: u64) -> std::ops::Range<usize> {
 
 fn truncated() -> io::Error {
     io::Error::new(io::ErrorKind::UnexpectedEof, "the file is truncated")
+}
+
+/// An error with the same kind and message.
+fn duplicate(error: &io::Error) -> io::Error {
+    io::Error::new(error.kind(), error.to_string())
 }
 
 /// A buffer of `blocks` blocks at the alignment that direct I/O needs.
@@ -165,11 +174,14 @@ impl Blocks {
 
     /// Remembers the first error that passes.
     pub(super) fn noted(&self, outcome: io::Result<()>) -> io::Result<()> {
-        outcome.inspect_err(|error| _ = self.first_error.get_or_init(|| (error.kind(), error.to_string())))
+        if let Err(error) = &outcome {
+            self.first_error.get_or_init(|| duplicate(error));
+        }
+        outcome
     }
 
     pub(super) fn first_error(&self) -> Option<io::Error> {
-        self.first_error.get().map(|(kind, reason)| io::Error::new(*kind, reason.as_str()))
+        self.first_error.get().map(duplicate)
     }
 
     /// The file to write to, unless it is read-only.
@@ -190,7 +202,7 @@ impl Blocks {
         let mut buffer = Vec::new();
         let sums = aligned(&mut buffer, 1);
         match self.readers.with(|file| file.read_at(sums_place(group) * BLOCK, sums)) {
-            // A read-only file does not grow.
+            // A read-only file keeps its new blocks in memory and does not grow, so it may end before this group.
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => sums.fill(0),
             outcome => outcome?,
         }
@@ -229,9 +241,15 @@ impl Blocks {
 
     /// Reads and verifies as many blocks from `first` on as one read can. Returns the number of bytes.
     fn read_run(&self, first: u64, out: &mut [u8]) -> io::Result<usize> {
+        debug_assert!(
+            out.len() >= BLOCK_BYTES && out.len().is_multiple_of(BLOCK_BYTES),
+            "a run has whole blocks"
+        );
         let group = first / GROUP_BLOCKS;
         let state = self.state_with(group)?;
+        // The checksums of the next group lie between its blocks and these, so a run ends with its group.
         let mut count = (out.len() as u64 / BLOCK).min(GROUP_BLOCKS - first % GROUP_BLOCKS);
+        // The file's copy of a pending block is out of date, so a run also ends before such a block.
         match state.pending.range(place(first)..place(first) + count).next() {
             Some((at, block)) if *at == place(first) => {
                 out[..BLOCK_BYTES].copy_from_slice(&block[..]);
@@ -246,18 +264,8 @@ impl Blocks {
         let out = &mut out[..count as usize * BLOCK_BYTES];
         self.readers.with(|file| file.read_at(place(first) * BLOCK, out))?;
         for ((block, bytes), sum) in (first..).zip(out.chunks_mut(BLOCK_BYTES)).zip(sums.chunks(4)) {
-            let is_intact = if block == 0 {
-                let (header, sum) = bytes[..HEADER_SUM_AT + 4].split_at(HEADER_SUM_AT);
-                let is_intact = crc32c(header).to_le_bytes() == *sum;
-                if is_intact && Reader::new(&header[HEADER_LENGTH_AT..]).u64()? * BLOCK > self.length_bytes()
-                {
-                    return Err(truncated());
-                }
-                bytes[HEADER_LENGTH_AT..].fill(0);
-                is_intact
-            } else {
-                crc32c(bytes).to_le_bytes() == *sum
-            };
+            let is_intact =
+                if block == 0 { self.verify_header(bytes)? } else { crc32c(bytes).to_le_bytes() == *sum };
             if !is_intact {
                 let reason =
                     format!("the block at byte {} is damaged: checksum mismatch", place(block) * BLOCK);
@@ -267,16 +275,39 @@ impl Blocks {
         Ok(out.len())
     }
 
+    /// Returns whether block 0 is intact, and erases the fields that redb has not written.
+    ///
+    /// # Errors
+    /// The file is shorter than the header demands.
+    fn verify_header(&self, block: &mut [u8]) -> io::Result<bool> {
+        let (header, sum) = block[..HEADER_SUM_AT + 4].split_at(HEADER_SUM_AT);
+        let is_intact = crc32c(header).to_le_bytes() == *sum;
+        if is_intact {
+            let blocks_min = Reader::new(&header[HEADER_LENGTH_AT..]).u64()?;
+            if blocks_min * BLOCK > self.length_bytes() {
+                return Err(truncated());
+            }
+        }
+        block[HEADER_LENGTH_AT..].fill(0);
+        Ok(is_intact)
+    }
+
+    /// Block 0: redb's header, the present length of the file, and their checksum.
+    fn header_block(&self, header: &[u8]) -> Block {
+        let mut block = [0; BLOCK_BYTES];
+        block[..header.len()].copy_from_slice(header);
+        let length = (self.length_bytes() / BLOCK).to_le_bytes();
+        block[HEADER_LENGTH_AT..HEADER_SUM_AT].copy_from_slice(&length);
+        let sum = crc32c(&block[..HEADER_SUM_AT]).to_le_bytes();
+        block[HEADER_SUM_AT..HEADER_SUM_AT + 4].copy_from_slice(&sum);
+        block
+    }
+
     /// Writes whole blocks, or the header.
     pub(super) fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let mut file = self.writer()?;
         if offset == 0 && bytes.len() <= HEADER_LENGTH_AT {
-            let mut block = [0; BLOCK_BYTES];
-            block[..bytes.len()].copy_from_slice(bytes);
-            let length = (self.length_bytes() / BLOCK).to_le_bytes();
-            block[HEADER_LENGTH_AT..HEADER_SUM_AT].copy_from_slice(&length);
-            let sum = crc32c(&block[..HEADER_SUM_AT]).to_le_bytes();
-            block[HEADER_SUM_AT..HEADER_SUM_AT + 4].copy_from_slice(&sum);
+            let block = self.header_block(bytes);
             lock(&self.state).pending.insert(place(0), Arc::new(block));
             return Ok(());
         }
@@ -295,18 +326,17 @@ impl Blocks {
             state.pending.insert(place(block), bytes);
             pending = state.pending.len();
         }
-        match &mut file {
-            Some(file) if pending >= PENDING_BLOCKS_MAX && !self.role.monitor.is_full() => {
-                match self.drain(file) {
-                    // redb holds locks that readers need, so only the sync may wait.
-                    Err(error) if is_full(&error) && self.role.is_live() => {
-                        self.role.monitor.is_full.store(true, Ordering::Relaxed);
-                        Ok(())
-                    }
-                    outcome => outcome,
-                }
+        let Some(file) = &mut file else { return Ok(()) };
+        if pending < PENDING_BLOCKS_MAX || self.role.monitor.is_full() {
+            return Ok(());
+        }
+        match self.drain(file) {
+            // redb holds locks that readers need, so only the sync may wait.
+            Err(error) if is_full(&error) && self.role.is_live() => {
+                self.role.monitor.is_full.store(true, Ordering::Relaxed);
+                Ok(())
             }
-            _ => Ok(()),
+            outcome => outcome,
         }
     }
 
@@ -315,22 +345,21 @@ impl Blocks {
         let pending: Vec<_> =
             lock(&self.state).pending.iter().map(|(at, block)| (*at, Arc::clone(block))).collect();
         let mut buffer = Vec::new();
-        for run in pending
-            .chunk_by(|(at, _), (next, _)| at + 1 == *next)
-            .flat_map(|run| run.chunks(PENDING_BLOCKS_MAX))
-        {
+        let neighbours = pending.chunk_by(|(at, _), (next, _)| at + 1 == *next);
+        for run in neighbours.flat_map(|run| run.chunks(PENDING_BLOCKS_MAX)) {
+            let (first, _) = run[0];
+            let offset = first * BLOCK;
             let bytes = aligned(&mut buffer, run.len());
-            bytes
-                .chunks_mut(BLOCK_BYTES)
-                .zip(run)
-                .for_each(|(out, (_, block))| out.copy_from_slice(&block[..]));
-            self.role.monitor.pulse.during(|| file.write_at(run[0].0 * BLOCK, bytes))?;
-            if let Some(local) = file.as_local().filter(|_| run.len() >= EAGER_BLOCKS_MIN && !self.is_direct)
-            {
-                self.role.monitor.pulse.during(|| begin_writeback(local, run[0].0 * BLOCK, bytes.len()));
+            for (out, (_, block)) in bytes.chunks_mut(BLOCK_BYTES).zip(run) {
+                out.copy_from_slice(block);
+            }
+            self.role.monitor.pulse.during(|| file.write_at(offset, bytes))?;
+            let is_eager = run.len() >= EAGER_BLOCKS_MIN && !self.is_direct;
+            if is_eager && let Some(local) = file.as_local() {
+                self.role.monitor.pulse.during(|| begin_writeback(local, offset, bytes.len()));
             }
         }
-        // Only the holder of the file adds blocks.
+        // Only the holder of the file adds blocks, so all that are pending now have been written.
         lock(&self.state).pending.clear();
         Ok(())
     }
@@ -361,7 +390,7 @@ impl Blocks {
         state.sums.split_off(&groups);
         state.changed.split_off(&groups);
         drop(state);
-        // The header must never demand more than the file has.
+        // A file that is shorter than its header demands counts as truncated. So the header gets the new length first.
         if shrinks {
             self.write(0, &header)?;
             self.sync()?;

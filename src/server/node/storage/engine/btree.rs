@@ -53,16 +53,16 @@ impl BTree {
         transaction.set_quick_repair(true);
         let mut table = transaction.open_table(TABLE)?;
         for space in batch.chunk_by(|(key, _), (next, _)| key.first() == next.first()) {
-            // Values and events follow all that their space has, and so do the rows of a copy or a rewrite.
+            // New values and events follow all rows of their space, and so do the rows of a copy or a rewrite.
+            // Appending is cheaper than inserting, so each space is split at its last row.
             let end = after_prefix(&space[0].0[..1]);
             let end = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
-            let last = table
-                .range((Bound::Unbounded, end))?
-                .next_back()
-                .transpose()?
-                .map(|(key, _)| key.value().to_vec());
-            let (within, after) =
-                space.split_at(space.partition_point(|(key, _)| Some(key) <= last.as_ref()));
+            let last = last_key_before(&table, end)?;
+            let within_count = match &last {
+                Some(last) => space.partition_point(|(key, _)| key <= last),
+                None => 0,
+            };
+            let (within, after) = space.split_at(within_count);
             change(&mut table, within)?;
             append(&mut table, end, after)?;
         }
@@ -72,6 +72,12 @@ impl BTree {
 }
 
 type OpenTable<'a> = Table<'a, &'static [u8], &'static [u8]>;
+
+fn last_key_before(table: &OpenTable<'_>, end: Bound<&[u8]>) -> Result<Option<Vec<u8>>, redb::Error> {
+    let Some(last) = table.range((Bound::Unbounded, end))?.next_back() else { return Ok(None) };
+    let (key, _) = last?;
+    Ok(Some(key.value().to_vec()))
+}
 
 fn change(table: &mut OpenTable<'_>, writes: &[Write]) -> Result<(), redb::Error> {
     let mut value = Vec::new();
@@ -97,6 +103,7 @@ fn append(table: &mut OpenTable<'_>, end: Bound<&[u8]>, writes: &[Write]) -> Res
     let mut cursor = table.upper_bound_mut(end)?;
     let mut value = Vec::new();
     for (key, row) in writes {
+        // The table has no row in this range, so a delete has nothing to remove.
         let Some(row) = row else { continue };
         value.clear();
         encode_row(row, &mut value);
