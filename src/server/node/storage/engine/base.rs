@@ -26,7 +26,11 @@ pub(crate) fn report_reads_on_this_thread(pulse: Arc<Pulse>) {
 }
 
 fn beat() {
-    PULSE.with(|pulse| _ = pulse.get().inspect(|pulse| pulse.beat()));
+    PULSE.with(|known| {
+        if let Some(pulse) = known.get() {
+            pulse.beat();
+        }
+    });
 }
 
 /// Makes a build with debug assertions panic if this thread reads a store.
@@ -85,7 +89,7 @@ impl Pin {
     /// because the read may wait for a lock of the flush that calls this.
     pub(super) fn release(&self) -> bool {
         assert!(self.is_ended(), "a reader must find a reason");
-        // No scan begins under this lock.
+        // A scan begins under the read lock. So the list of scans is complete while this thread has the write lock.
         let Some(mut view) = unless_busy(self.view.try_write()) else { return false };
         let scans = self.scans.lock().unwrap_or_else(PoisonError::into_inner);
         for scan in scans.iter().filter_map(Weak::upgrade) {
@@ -97,7 +101,10 @@ impl Pin {
     }
 
     fn check(&self) -> Result<(), EngineError> {
-        self.ended.get().map_or(Ok(()), |reason| Err(reason.clone()))
+        match self.ended.get() {
+            Some(reason) => Err(reason.clone()),
+            None => Ok(()),
+        }
     }
 
     fn read<T>(&self, read: impl FnOnce(&Arc<dyn TreeView>) -> T) -> Result<T, EngineError> {
@@ -114,8 +121,20 @@ impl Pin {
     fn next_row(&self, scan: &Scan) -> Result<Option<(Key, IndexRow)>, EngineError> {
         let mut rows = scan.lock().unwrap_or_else(PoisonError::into_inner);
         self.check()?;
-        let row = rows.as_mut().expect("only an ended base is released").next().inspect(|_| beat());
-        row.transpose().map_err(|error| self.role.unreadable(error))
+        let Some(row) = rows.as_mut().expect("only an ended base is released").next() else {
+            return Ok(None);
+        };
+        beat();
+        row.map(Some).map_err(|error| self.role.unreadable(error))
+    }
+
+    /// Keeps the iterator of a scan where [`release`](Pin::release) finds it.
+    fn register(&self, rows: Rows) -> Arc<Scan> {
+        let scan = Arc::new(Mutex::new(Some(rows)));
+        let mut scans = self.scans.lock().unwrap_or_else(PoisonError::into_inner);
+        scans.retain(|scan| scan.strong_count() > 0);
+        scans.push(Arc::downgrade(&scan));
+        scan
     }
 }
 
@@ -168,15 +187,13 @@ impl Base {
         until: Option<Vec<u8>>,
         has_bytes: bool,
     ) -> impl Iterator<Item = Result<(Key, IndexRow), EngineError>> + use<'_> {
-        let mut running = Some(self.0.read(|view| {
-            let scan = Arc::new(Mutex::new(Some(Arc::clone(view).scan(from, until, has_bytes))));
-            let mut scans = self.0.scans.lock().unwrap_or_else(PoisonError::into_inner);
-            scans.retain(|scan| scan.strong_count() > 0);
-            scans.push(Arc::downgrade(&scan));
-            scan
-        }));
+        let begun = self.0.read(|view| self.0.register(Arc::clone(view).scan(from, until, has_bytes)));
+        let mut running = Some(begun);
         iter::from_fn(move || {
-            let row = running.as_ref()?.as_ref().map_err(Clone::clone).and_then(|scan| self.0.next_row(scan));
+            let row = match running.as_ref()? {
+                Ok(scan) => self.0.next_row(scan),
+                Err(error) => Err(error.clone()),
+            };
             if row.is_err() {
                 running = None;
             }

@@ -16,7 +16,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use super::base::Base;
 use super::head::{Head, Replicated};
-use super::layer::{SPACES, change_bytes, split, stored_key};
+use super::layer::{SPACES, batch_bytes, change_bytes, split, stored_key};
 use super::options::Options;
 use super::shared::SharedEngine;
 use super::store::{Write, writes_before};
@@ -26,7 +26,7 @@ use crate::core::checkpoint::copy::{Answer, Donor, Image};
 use crate::core::checkpoint::values::{Space, Spaces};
 use crate::core::checkpoint::{FlushId, Shipped};
 use crate::core::codec::{DecodeError, Reader, Wire, Writer, crc32c};
-use crate::core::kv::{KeyRange, View};
+use crate::core::kv::{Key, KeyRange, View};
 use crate::core::machine::{IndexRow, Level, Reference, Sizes, Tables, Value};
 use crate::core::raft::{Bytes, Index, NodeId};
 use crate::server::node::runtime::random;
@@ -49,6 +49,11 @@ const ROWS: u8 = 2;
 const CHANGES: u8 = 3;
 const HAS_SIZE: u8 = 4;
 
+// What follows the key of a write.
+const DELETED: u8 = 0;
+const INLINE: u8 = 1;
+const APART: u8 = 2;
+
 /// What a piece says about the donor's state.
 #[derive(Clone)]
 struct Summary {
@@ -65,9 +70,13 @@ impl Summary {
 }
 
 fn encode_cursor(Cursor { flush, applied, rest }: &Cursor, out: &mut Vec<u8>) {
-    [flush.lineage, flush.number, applied.0].into_iter().for_each(|word| out.put_u64(word));
+    out.put_u64(flush.lineage);
+    out.put_u64(flush.number);
+    out.put_u64(applied.0);
     out.put_bool(rest.is_some());
-    rest.iter().for_each(|rest| out.put_bytes(rest));
+    if let Some(rest) = rest {
+        out.put_bytes(rest);
+    }
 }
 
 fn decode_cursor(reader: &mut Reader<'_>) -> Result<Cursor, DecodeError> {
@@ -98,13 +107,46 @@ pub(crate) fn decode_fetch(reader: &mut Reader<'_>) -> Result<Fetch, DecodeError
     })
 }
 
+fn encode_row(row: Option<&IndexRow>, out: &mut Vec<u8>) {
+    let Some(IndexRow { words, value }) = row else {
+        out.put_u8(DELETED);
+        return;
+    };
+    out.put_u8(if matches!(value, Value::Apart(_)) { APART } else { INLINE });
+    for word in words {
+        out.put_u64(*word);
+    }
+    match value {
+        Value::Inline(bytes) => out.put_bytes(bytes),
+        Value::Apart(Reference { id, length }) => {
+            out.put_u64(*id);
+            out.put_u32(*length);
+        }
+    }
+}
+
+fn decode_row(space: Space, reader: &mut Reader<'_>) -> Result<Option<IndexRow>, DecodeError> {
+    // The engine expects a reference only in a record, so a peer must not put one into any other row.
+    let tag_max = if space.has_records() { APART } else { INLINE };
+    let tag = reader.tag(tag_max + 1)?;
+    if tag == DELETED {
+        return Ok(None);
+    }
+    let words = [reader.u64()?, reader.u64()?, reader.u64()?, reader.u64()?];
+    let value = match tag {
+        INLINE => Value::Inline(Bytes::decode(reader)?),
+        _ => Value::Apart(Reference { id: reader.u64()?, length: reader.u32()? }),
+    };
+    Ok(Some(IndexRow { words, value }))
+}
+
 /// An answer of a donor that has content.
 pub(crate) struct Piece {
     kind: u8,
     /// The cursor after it.
     pub(crate) cursor: Cursor,
     summary: Summary,
-    writes: Vec<(Space, crate::core::kv::Key, Option<IndexRow>)>,
+    writes: Vec<(Space, Key, Option<IndexRow>)>,
 }
 
 impl Piece {
@@ -115,24 +157,18 @@ impl Piece {
         Summary { replicated, size_bytes }: &Summary,
         writes: &[Write],
     ) -> Vec<u8> {
-        let capacity: u64 = writes.iter().map(|(key, row)| change_bytes(key, row.as_ref())).sum();
-        let mut out = Vec::with_capacity(capacity as usize);
-        out.put_u8(if size_bytes.is_some() { kind + HAS_SIZE } else { kind });
-        size_bytes.iter().for_each(|size_bytes| out.put_u64(*size_bytes));
+        let mut out = Vec::with_capacity(batch_bytes(writes) as usize);
+        if let Some(size_bytes) = size_bytes {
+            out.put_u8(kind + HAS_SIZE);
+            out.put_u64(*size_bytes);
+        } else {
+            out.put_u8(kind);
+        }
         encode_cursor(&Cursor { flush, applied: replicated.position.applied.index, rest }, &mut out);
         replicated.encode(&mut out);
         for (key, row) in writes {
             out.put_bytes(key);
-            out.put_u8(row.as_ref().map_or(0, |row| 1 + u8::from(row.reference().is_some())));
-            let Some(IndexRow { words, value }) = row else { continue };
-            words.iter().for_each(|word| out.put_u64(*word));
-            match value {
-                Value::Inline(bytes) => out.put_bytes(bytes),
-                Value::Apart(Reference { id, length }) => {
-                    out.put_u64(*id);
-                    out.put_u32(*length);
-                }
-            }
+            encode_row(row.as_ref(), &mut out);
         }
         out.put_u32(crc32c(&out));
         out
@@ -147,26 +183,19 @@ impl Piece {
         if bytes == [NOTHING] {
             return Ok(None);
         }
-        let checked =
-            bytes.split_last_chunk().filter(|(content, sum)| crc32c(content) == u32::from_le_bytes(**sum));
-        let mut reader = Reader::new(checked.ok_or(DecodeError::new(0, "checksum mismatch"))?.0);
+        let content = match bytes.split_last_chunk() {
+            Some((content, sum)) if crc32c(content) == u32::from_le_bytes(*sum) => content,
+            _ => return Err(DecodeError::new(0, "checksum mismatch")),
+        };
+        let mut reader = Reader::new(content);
         let kind = reader.tag(HAS_SIZE + CHANGES + 1)?;
-        let size_bytes = (kind > HAS_SIZE).then(|| reader.u64()).transpose()?;
+        let size_bytes = if kind > HAS_SIZE { Some(reader.u64()?) } else { None };
         let cursor = decode_cursor(&mut reader)?;
         let replicated = Replicated::decode(&mut reader)?;
         let mut writes = Vec::new();
         while reader.remaining() > 0 {
             let (space, key) = split(reader.bytes()?).ok_or(reader.error("unknown table"))?;
-            let tag = reader.tag(if space.has_records() { 3 } else { 2 })?;
-            let mut row = None;
-            if tag > 0 {
-                let words = [reader.u64()?, reader.u64()?, reader.u64()?, reader.u64()?];
-                let value = match tag {
-                    1 => Value::Inline(Bytes::decode(&mut reader)?),
-                    _ => Value::Apart(Reference { id: reader.u64()?, length: reader.u32()? }),
-                };
-                row = Some(IndexRow { words, value });
-            }
+            let row = decode_row(space, &mut reader)?;
             writes.push((space, key.into(), row));
         }
         Ok(Some(Piece { kind: kind % HAS_SIZE, cursor, summary: Summary { replicated, size_bytes }, writes }))
@@ -182,7 +211,9 @@ impl Piece {
         let engine = &mut copy.engine;
         let apart_bytes_min = Sizes::PRODUCTION.apart_bytes_min;
         for (space, key, row) in self.writes {
-            row.iter().for_each(|row| engine.values().note::<Shipped>(space, &key, row, apart_bytes_min));
+            if let Some(row) = &row {
+                engine.values().note::<Shipped>(space, &key, row, apart_bytes_min);
+            }
             match row {
                 Some(row) if self.kind != CHANGES => {
                     let arrived_bytes = if space == Space::Values { row.value_bytes() } else { 0 };
@@ -208,8 +239,14 @@ pub(crate) struct Source {
 }
 
 struct State {
-    donor: Donor<Arc<(Vec<Write>, Summary)>>,
+    donor: Donor<Arc<KeptFlush>>,
     base: Base,
+    summary: Summary,
+}
+
+/// The batch of a flush, and the donor's state after it.
+struct KeptFlush {
+    batch: Vec<Write>,
     summary: Summary,
 }
 
@@ -222,12 +259,15 @@ impl Source {
     pub(crate) fn follow(&self, writer: &StoreWriter, batch: Option<Vec<Write>>) {
         let summary = Summary::of(writer.head.as_ref().expect("a live store is complete"));
         let mut state = self.state();
-        let kept =
-            state.take().map(|state| state.donor).filter(|donor| donor.latest().lineage == writer.id.lineage);
-        let mut donor = kept.unwrap_or_else(|| Donor::new(writer.id, writer.options().kept_flush_bytes));
+        let kept = state.take().map(|state| state.donor);
+        let mut donor = match kept {
+            // The flushes of another lineage belong to a store that this one has replaced.
+            Some(donor) if donor.latest().lineage == writer.id.lineage => donor,
+            _ => Donor::new(writer.id, writer.options().kept_flush_bytes),
+        };
         if let Some(batch) = batch {
-            let size_bytes = batch.iter().map(|(key, row)| change_bytes(key, row.as_ref())).sum();
-            donor.flushed(Arc::new((batch, summary.clone())), size_bytes);
+            let size_bytes = batch_bytes(&batch);
+            donor.flushed(Arc::new(KeptFlush { batch, summary: summary.clone() }), size_bytes);
         }
         *state = Some(State { donor, base: writer.base.clone(), summary });
     }
@@ -262,8 +302,10 @@ impl Source {
         let (kind, id, from) = match answer {
             Answer::UpToDate => return Ok(Piece::nothing()),
             Answer::Changes(id, flush, rest) => {
-                let writes = writes_before(&flush.0, Some(rest.as_deref().unwrap_or(&END).min(&END)));
-                return Ok(Piece::encode(CHANGES, id, rest, &flush.1, writes));
+                // The recipient gets the rows from `rest` on later, with these changes in them.
+                let until = rest.as_deref().unwrap_or(&END).min(&END);
+                let writes = writes_before(&flush.batch, Some(until));
+                return Ok(Piece::encode(CHANGES, id, rest, &flush.summary, writes));
             }
             Answer::Start(id) => (START, id, Vec::new()),
             Answer::Rows(id, from) => (ROWS, id, from.min(END.to_vec())),

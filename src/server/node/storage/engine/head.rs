@@ -103,22 +103,33 @@ impl Head {
 
     /// Appends the rows of this head to a batch. `stored` are the counts that the store has.
     pub(super) fn write(&self, origin: Origin, stored: Option<&Counts>, batch: &mut Vec<Write>) {
+        self.write_counts(stored, batch);
+        batch.push((vec![HEAD], Some(self.to_row(origin).into())));
+    }
+
+    /// Appends the buckets that differ from `stored`, in the order of their keys.
+    fn write_counts(&self, stored: Option<&Counts>, batch: &mut Vec<Write>) {
         let mut old = stored.into_iter().flat_map(Counts::buckets).peekable();
-        let mut put = |start: &Key, size: Option<u32>| {
-            let row = size.map(|size| Row { words: [size.into(), 0, 0, 0], ..Row::default() }.into());
-            batch.push((stored_key(BUCKETS, start), row));
-        };
         for (start, size) in self.counts.buckets() {
             let mut old_size = None;
             while let Some((old_start, size)) = old.next_if(|(old_start, _)| *old_start <= start) {
-                if old_start == start { old_size = Some(size) } else { put(old_start, None) }
+                if old_start == start {
+                    old_size = Some(size);
+                } else {
+                    batch.push((stored_key(BUCKETS, old_start), None));
+                }
             }
             if old_size != Some(size) {
-                put(start, Some(size));
+                let row = Row { words: [size.into(), 0, 0, 0], ..Row::default() };
+                batch.push((stored_key(BUCKETS, start), Some(row.into())));
             }
         }
-        old.for_each(|(start, _)| put(start, None));
+        for (old_start, _) in old {
+            batch.push((stored_key(BUCKETS, old_start), None));
+        }
+    }
 
+    fn to_row(&self, origin: Origin) -> Row {
         let is_apart = self.level() >= Level::QUEUES;
         let mut bytes = if is_apart { MAGIC_APART } else { MAGIC }.to_vec();
         bytes.put_u64(origin.log);
@@ -128,27 +139,23 @@ impl Head {
         if is_apart {
             bytes.put_u64(self.values.next);
             bytes.put_bool(self.values.unconverted.is_some());
-            self.values
-                .unconverted
-                .iter()
-                .for_each(|(space, key)| bytes.put_bytes(&stored_key(prefix(*space), key)));
+            if let Some((space, key)) = &self.values.unconverted {
+                bytes.put_bytes(&stored_key(prefix(*space), key));
+            }
         }
         let words = [self.usage.live_bytes, self.usage.history_bytes, self.keys, self.leases];
-        batch.push((vec![HEAD], Some(Row { words, bytes: bytes.into() }.into())));
+        Row { words, bytes: bytes.into() }
     }
 
     /// Reads the head of a store, unless the store is incomplete.
     pub(super) fn read(base: &Base) -> io::Result<Option<(Head, Origin)>> {
-        let Some(Row { words: [live_bytes, history_bytes, keys, leases], bytes }) =
-            base.get(&[HEAD])?.map(whole)
-        else {
-            return Ok(None);
+        let Some(row) = base.get(&[HEAD])? else { return Ok(None) };
+        let Row { words: [live_bytes, history_bytes, keys, leases], bytes } = whole(row);
+        let Some(fields) = bytes.strip_prefix(MAGIC).or(bytes.strip_prefix(MAGIC_APART)) else {
+            let reason = "its format is unknown: use the version of dkv that wrote it, or a later one";
+            return Err(io::Error::other(reason));
         };
-        let unknown = || {
-            io::Error::other("its format is unknown: use the version of dkv that wrote it, or a later one")
-        };
-        let mut reader =
-            Reader::new(bytes.strip_prefix(MAGIC).or(bytes.strip_prefix(MAGIC_APART)).ok_or_else(unknown)?);
+        let mut reader = Reader::new(fields);
         let origin = Origin { log: reader.u64()?, was_live: reader.bool()?, packed_percent: reader.u64()? };
         let replicated = Replicated::decode(&mut reader)?;
         let mut values = Values::unconverted();
@@ -161,21 +168,30 @@ impl Head {
         }
         reader.finish()?;
 
-        let rows = |first: u8| {
-            base.scan(vec![first], Some(vec![first + 1]), true)
-                .map(|row| row.map(|(key, row)| (Key::from(&key[1..]), whole(row))))
-        };
-        let buckets = rows(BUCKETS).map(|row| row.map(|(start, row)| (start, row.words[0] as u32)));
-        let counts = Counts::from_buckets(buckets.collect::<Result<_, _>>()?);
-        let counts = counts.ok_or_else(|| io::Error::other("the counts of its keys are missing"))?;
-        let mut meta = Map::default();
-        for found in rows(prefix(Space::Table(Table::Meta))) {
-            let (key, row) = found?;
-            meta.set(&key, Some(row));
-        }
+        let counts = read_counts(base)?;
+        let meta = read_meta(base)?;
         let usage = Usage { live_bytes, history_bytes };
         Ok(Some((Head { replicated, usage, keys, leases, counts, values, meta }, origin)))
     }
+}
+
+fn read_counts(base: &Base) -> io::Result<Counts> {
+    let mut buckets = Vec::new();
+    for found in base.scan(vec![BUCKETS], Some(vec![BUCKETS + 1]), true) {
+        let (key, row) = found?;
+        buckets.push((Key::from(&key[1..]), row.words[0] as u32));
+    }
+    Counts::from_buckets(buckets).ok_or_else(|| io::Error::other("the counts of its keys are missing"))
+}
+
+fn read_meta(base: &Base) -> io::Result<Map<Option<Row>>> {
+    let first = prefix(Space::Table(Table::Meta));
+    let mut meta = Map::default();
+    for found in base.scan(vec![first], Some(vec![first + 1]), true) {
+        let (key, row) = found?;
+        meta.set(&Key::from(&key[1..]), Some(whole(row)));
+    }
+    Ok(meta)
 }
 
 /// A row that is no record, and so has its bytes.

@@ -47,6 +47,11 @@ pub(super) fn change_bytes(key: &[u8], row: Option<&IndexRow>) -> u64 {
     (key.len() + row.map_or(0, IndexRow::inline_bytes) + CHANGE_OVERHEAD_BYTES) as u64
 }
 
+/// The estimated memory of a batch.
+pub(super) fn batch_bytes(batch: &[Write]) -> u64 {
+    batch.iter().map(|(key, row)| change_bytes(key, row.as_ref())).sum()
+}
+
 /// The new row of each changed key, or `None` for a delete.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Layer {
@@ -61,8 +66,11 @@ impl Layer {
         let bytes = change_bytes(&key, row.as_ref());
         let old = self.maps.change(Change { space, key, slot: Some(row) });
         // Each put under a quota replaces a row of `Meta`. No history keeps the old one, so it must not hasten a flush.
-        let freed = old.as_ref().filter(|_| space == Space::Table(Table::Meta));
-        self.size_bytes += bytes.saturating_sub(freed.map_or(0, |old| change_bytes(&[], Some(old))));
+        let freed_bytes = match &old {
+            Some(old) if space == Space::Table(Table::Meta) => change_bytes(&[], Some(old)),
+            _ => 0,
+        };
+        self.size_bytes += bytes.saturating_sub(freed_bytes);
         old
     }
 

@@ -11,6 +11,7 @@
 //! of the key before the row. A scan sorts the keys that share such a prefix in memory, and then looks up each row.
 
 use std::collections::BTreeSet;
+use std::iter::Peekable;
 use std::ops::Bound;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -25,7 +26,7 @@ use sha2::{Digest, Sha256};
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::compactor::{Compactor, Signal, usual_strategy};
-use super::layer::change_bytes;
+use super::layer::batch_bytes;
 use super::options::Options;
 use super::store::{Role, Rows, Tree, TreeView, Write, decode_row, encode_row};
 use super::versions::{Settings, Versions, failure};
@@ -69,11 +70,14 @@ fn stored_key(key: &[u8]) -> Vec<u8> {
 
 /// The space that the files below a directory take. Files that vanish meanwhile count as empty.
 fn directory_bytes(path: &Path) -> u64 {
-    let size = |entry: fs::DirEntry| match entry.metadata() {
-        Ok(metadata) if metadata.is_dir() => directory_bytes(&entry.path()),
-        metadata => metadata.map_or(0, |metadata| metadata.blocks() * 512),
-    };
-    fs::read_dir(path).into_iter().flatten().flatten().map(size).sum()
+    let Ok(entries) = fs::read_dir(path) else { return 0 };
+    let mut size_bytes = 0;
+    for entry in entries.flatten() {
+        let Ok(metadata) = entry.metadata() else { continue };
+        size_bytes +=
+            if metadata.is_dir() { directory_bytes(&entry.path()) } else { metadata.blocks() * 512 };
+    }
+    size_bytes
 }
 
 /// Verifies the manifest of a keyspace, which lists its tables and their order. fjall stores a checksum for it, but does
@@ -81,12 +85,27 @@ fn directory_bytes(path: &Path) -> u64 {
 fn verify_manifest(keyspace: &Path) -> io::Result<()> {
     let current = fs::read(keyspace.join("current"))?;
     let mut reader = Reader::new(&current);
-    let manifest = fs::read(keyspace.join(format!("v{}", reader.u64()?)))?;
-    if reader.take(16)? == xxh3_128(&manifest).to_le_bytes() {
-        Ok(())
-    } else {
-        Err(io::Error::new(io::ErrorKind::InvalidData, "checksum mismatch"))
+    let version = reader.u64()?;
+    let manifest = fs::read(keyspace.join(format!("v{version}")))?;
+    let expected = reader.take(16)?;
+    if expected != xxh3_128(&manifest).to_le_bytes() {
+        return Err(io::Error::new(io::ErrorKind::InvalidData, "checksum mismatch"));
     }
+    Ok(())
+}
+
+/// Refuses an existing store with damage that fjall would not notice.
+fn verify_store(path: &Path) -> io::Result<()> {
+    // With a new journal, fjall would not restore its sequence number, and would hide the latest tables.
+    if !path.join(JOURNAL).try_exists()? {
+        return Err(io::Error::new(io::ErrorKind::NotFound, format!("{JOURNAL} is missing")));
+    }
+    for keyspace in KEYSPACE_DIRECTORIES {
+        verify_manifest(&path.join(keyspace)).map_err(|error| {
+            io::Error::new(error.kind(), format!("cannot verify the manifest in {keyspace}: {error}"))
+        })?;
+    }
+    Ok(())
 }
 
 /// Has fjall create or recover a store, and returns the settings of its tree. fjall then closes it again.
@@ -138,16 +157,9 @@ pub(super) struct Lsm {
 impl Lsm {
     /// Opens the tree in a directory, or creates it if the directory is empty.
     pub(super) fn open(path: PathBuf, role: Arc<Role>, options: Options) -> io::Result<Lsm> {
-        if fs::read_dir(&path)?.next().is_some() {
-            // With a new journal, fjall would not restore its sequence number, and would hide the latest tables.
-            if !path.join(JOURNAL).try_exists()? {
-                return Err(io::Error::new(io::ErrorKind::NotFound, format!("{JOURNAL} is missing")));
-            }
-            for keyspace in KEYSPACE_DIRECTORIES {
-                verify_manifest(&path.join(keyspace)).map_err(|error| {
-                    io::Error::new(error.kind(), format!("cannot verify the manifest in {keyspace}: {error}"))
-                })?;
-            }
+        let is_new = fs::read_dir(&path)?.next().is_none();
+        if !is_new {
+            verify_store(&path)?;
         }
         let settings = prepare(&path, options)?;
         let lock = Lock::take(&path)?;
@@ -157,8 +169,9 @@ impl Lsm {
     }
 
     fn fill(&self, ingestion: &mut AnyIngestion<'_>, batch: &[Write]) -> lsm_tree::Result<()> {
+        // An ingestion needs its keys in order, and the hash in a long key does not keep the order of the batch.
         let mut sorted: Vec<_> = batch.iter().map(|(key, row)| (stored_key(key), key, row)).collect();
-        sorted.sort_by(|a, b| a.0.cmp(&b.0));
+        sorted.sort_by(|(stored, ..), (other, ..)| stored.cmp(other));
         let mut value = Vec::new();
         for (stored, key, row) in sorted {
             self.role.monitor.pulse.beat();
@@ -179,7 +192,7 @@ impl Lsm {
 
 impl Tree for Lsm {
     fn write(&self, batch: &[Write]) -> io::Result<()> {
-        let batch_bytes: u64 = batch.iter().map(|(key, row)| change_bytes(key, row.as_ref())).sum();
+        let batch_bytes = batch_bytes(batch);
         self.role.with_space(|| {
             self.compactor.admit()?;
             require_space(&self.path, 2 * batch_bytes)?;
@@ -285,43 +298,77 @@ impl TreeView for View {
             Some(until) => Bound::Excluded(until.clone()),
             None => Bound::Unbounded,
         };
-        let mut pairs =
+        let pairs =
             self.versions.tree.range((first, end), self.seqno, None).map(Guard::into_inner).peekable();
-        let is_inside = move |key: &[u8]| *from <= *key && until.as_deref().is_none_or(|until| key < until);
-        // The long keys that come next, in descending order.
-        let mut prefix = Vec::new();
-        let mut suffixes = Vec::<Suffix>::new();
-        let mut next = move || -> io::Result<Option<(Key, IndexRow)>> {
-            loop {
-                while let Some(key) = suffixes.pop().map(|suffix| suffix.after(&prefix)) {
-                    if is_inside(&key) {
-                        let row = self
-                            .get(&key)?
-                            .ok_or_else(|| io::Error::other("a long key does not match its hash"))?;
-                        return Ok(Some((key.as_slice().into(), row)));
-                    }
-                }
-                let Some((stored, value)) = pairs.next().transpose().map_err(failure)? else {
-                    return Ok(None);
-                };
-                if stored.len() > PREFIX_BYTES {
-                    prefix = stored[..PREFIX_BYTES].to_vec();
-                    let is_alike = |pair: &lsm_tree::Result<KvPair>| {
-                        pair.as_ref().map_or(true, |(other, _)| other.starts_with(&prefix))
-                    };
-                    let mut stems = BTreeSet::new();
-                    for pair in
-                        iter::once(Ok((stored, value))).chain(iter::from_fn(|| pairs.next_if(is_alike)))
-                    {
-                        suffixes
-                            .push(Suffix::new(Reader::new(&pair.map_err(failure)?.1).bytes()?, &mut stems));
-                    }
-                    suffixes.sort_by(|a, b| b.compare(a));
-                } else if is_inside(&stored) {
-                    return Ok(Some((stored[..].into(), decode_row(&stored, &value, has_bytes)?)));
-                }
+        let mut scan =
+            Scan { pairs, view: self, from, until, has_bytes, prefix: Vec::new(), suffixes: Vec::new() };
+        Box::new(iter::from_fn(move || scan.next_row().transpose()))
+    }
+}
+
+/// A scan that returns the keys in their own order, which for long keys is not the stored one.
+struct Scan<I: Iterator> {
+    pairs: Peekable<I>,
+    view: Arc<View>,
+    from: Vec<u8>,
+    until: Option<Vec<u8>>,
+    has_bytes: bool,
+    /// The long keys that come next: their common prefix, and their suffixes in descending order.
+    prefix: Vec<u8>,
+    suffixes: Vec<Suffix>,
+}
+
+impl<I: Iterator<Item = lsm_tree::Result<KvPair>>> Scan<I> {
+    fn next_row(&mut self) -> io::Result<Option<(Key, IndexRow)>> {
+        loop {
+            if let Some(key) = self.next_long_key() {
+                let row = self.view.get(&key)?;
+                let row = row.ok_or_else(|| io::Error::other("a long key does not match its hash"))?;
+                return Ok(Some((key.as_slice().into(), row)));
             }
-        };
-        Box::new(iter::from_fn(move || next().transpose()))
+            let Some(pair) = self.pairs.next() else { return Ok(None) };
+            let (stored, value) = pair.map_err(failure)?;
+            if stored.len() > PREFIX_BYTES {
+                self.sort_long_keys(&stored, &value)?;
+            } else if self.is_inside(&stored) {
+                return Ok(Some((stored[..].into(), decode_row(&stored, &value, self.has_bytes)?)));
+            }
+        }
+    }
+
+    fn is_inside(&self, key: &[u8]) -> bool {
+        *self.from <= *key && self.until.as_deref().is_none_or(|until| key < until)
+    }
+
+    fn next_long_key(&mut self) -> Option<Vec<u8>> {
+        while let Some(suffix) = self.suffixes.pop() {
+            let key = suffix.after(&self.prefix);
+            if self.is_inside(&key) {
+                return Some(key);
+            }
+        }
+        None
+    }
+
+    /// Collects the long key of this pair, and those of all following pairs with the same prefix.
+    fn sort_long_keys(&mut self, stored: &[u8], value: &[u8]) -> io::Result<()> {
+        debug_assert!(self.suffixes.is_empty(), "the keys of the previous prefix have been returned");
+        self.prefix = stored[..PREFIX_BYTES].to_vec();
+        let mut stems = BTreeSet::new();
+        self.suffixes.push(Suffix::new(Reader::new(value).bytes()?, &mut stems));
+        while let Some(pair) = self.pairs.next_if(|pair| may_have_prefix(pair, &self.prefix)) {
+            let (_, value) = pair.map_err(failure)?;
+            self.suffixes.push(Suffix::new(Reader::new(&value).bytes()?, &mut stems));
+        }
+        self.suffixes.sort_by(|a, b| b.compare(a));
+        Ok(())
+    }
+}
+
+/// A pair that cannot be read may sort before the others of its prefix, so its error must come before them too.
+fn may_have_prefix(pair: &lsm_tree::Result<KvPair>, prefix: &[u8]) -> bool {
+    match pair {
+        Ok((stored, _)) => stored.starts_with(prefix),
+        Err(_) => true,
     }
 }

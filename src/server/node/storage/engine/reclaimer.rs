@@ -8,6 +8,7 @@
 //! * The latest published base is never ended. The apply thread and the writer use that one, or a later one.
 //! * Only the thread that writes the live store takes space back, between its jobs or while one waits for space.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -79,8 +80,10 @@ impl Footprint {
             ));
         }
         let kept_bytes = if self.retired_bytes > 0 { self.retired_bytes } else { self.growth_bytes };
-        (self.free_bytes < LOW_FREE_BYTES && kept_bytes > self.free_bytes.max(KEPT_BYTES_MIN))
-            .then(|| format!("it keeps about {} MiB, and the disk is nearly full", kept_bytes >> 20))
+        if self.free_bytes < LOW_FREE_BYTES && kept_bytes > self.free_bytes.max(KEPT_BYTES_MIN) {
+            return Some(format!("it keeps about {} MiB, and the disk is nearly full", kept_bytes >> 20));
+        }
+        None
     }
 }
 
@@ -88,8 +91,20 @@ impl Footprint {
 struct Published {
     pin: Weak<Pin>,
     content_bytes: u64,
-    /// When a review first found it replaced, and the disk space of the stores then.
-    replaced: Option<(Instant, u64)>,
+    replaced: Option<Replaced>,
+}
+
+/// When a review first found a base replaced, and the disk space of the stores then.
+#[derive(Clone, Copy)]
+struct Replaced {
+    since: Instant,
+    disk_bytes: u64,
+}
+
+/// A replaced store, and the time of its replacement.
+struct Retired {
+    store: Arc<Store>,
+    since: Instant,
 }
 
 #[derive(Default)]
@@ -97,8 +112,8 @@ struct Held {
     live: Weak<Store>,
     /// The new store of a rewrite.
     rewrite: Option<Arc<Store>>,
-    /// The replaced stores and the times of their replacement, until their last view has ended.
-    retired: Vec<(Arc<Store>, Instant)>,
+    /// The replaced stores, until their last view has ended.
+    retired: Vec<Retired>,
 }
 
 pub(crate) struct Reclaimer {
@@ -149,7 +164,7 @@ impl Reclaimer {
     /// Keeps a replaced store until its last view has ended.
     pub(crate) fn retire(&self, store: Arc<Store>) {
         store.role.is_closed.store(true, Ordering::Relaxed);
-        lock(&self.held).retired.push((store, Instant::now()));
+        lock(&self.held).retired.push(Retired { store, since: Instant::now() });
     }
 
     /// Removes a store that no view uses.
@@ -162,18 +177,29 @@ impl Reclaimer {
 
     /// Removes the replaced stores that have no view left. Returns whether there were any.
     pub(crate) fn remove_unread(&self) -> io::Result<bool> {
+        // Each view has a reference to its store, so a store with only this list's reference has no view.
         let unread: Vec<_> =
-            lock(&self.held).retired.extract_if(.., |(store, _)| Arc::strong_count(store) == 1).collect();
+            lock(&self.held).retired.extract_if(.., |old| Arc::strong_count(&old.store) == 1).collect();
         let has_any = !unread.is_empty();
-        unread.into_iter().try_for_each(|(store, _)| self.remove(store))?;
+        for Retired { store, .. } in unread {
+            self.remove(store)?;
+        }
         Ok(has_any)
     }
 
     /// The disk space of the stores beside the live one.
     pub(super) fn other_bytes(&self) -> io::Result<u64> {
         let held = lock(&self.held);
-        let retired = held.retired.iter().filter(|(_, since)| since.elapsed() >= REPORTED_AFTER);
-        retired.map(|(store, _)| store).chain(&held.rewrite).map(|store| store.tree.disk_bytes()).sum()
+        let mut other_bytes = 0;
+        for Retired { store, since } in &held.retired {
+            if since.elapsed() >= REPORTED_AFTER {
+                other_bytes += store.tree.disk_bytes()?;
+            }
+        }
+        if let Some(store) = &held.rewrite {
+            other_bytes += store.tree.disk_bytes()?;
+        }
+        Ok(other_bytes)
     }
 
     /// Frees space for a flush that does not fit, in the order of the least loss. Returns whether it removed a store.
@@ -182,7 +208,8 @@ impl Reclaimer {
             return Ok(true);
         }
         if let Some(store) = self.take_rewrite() {
-            return self.remove(store).map(|()| true);
+            self.remove(store)?;
+            return Ok(true);
         }
         let live = lock(&self.held).live.upgrade();
         let live_bytes = live.map_or(Ok(0), |store| store.tree.disk_bytes())?;
@@ -192,13 +219,14 @@ impl Reclaimer {
 
     /// Ends the reads that keep too much disk space, given that of the live store.
     pub(super) fn review(&self, live_bytes: u64) -> io::Result<()> {
-        self.review_at(live_bytes, self.disk.path().and_then(|path| free_bytes(&path)).unwrap_or(u64::MAX))
+        let free_bytes = self.disk.path().and_then(|path| free_bytes(&path));
+        self.review_at(live_bytes, free_bytes.unwrap_or(u64::MAX))
     }
 
     fn review_at(&self, live_bytes: u64, free_bytes: u64) -> io::Result<()> {
-        let mut retired = Vec::new();
-        for (store, _) in &lock(&self.held).retired {
-            retired.push((store.name().to_owned(), store.tree.disk_bytes()?));
+        let mut retired = BTreeMap::new();
+        for Retired { store, .. } in &lock(&self.held).retired {
+            retired.insert(store.name().to_owned(), store.tree.disk_bytes()?);
         }
         for (pin, footprint) in self.old_bases(live_bytes, &retired, free_bytes) {
             if !pin.is_ended()
@@ -218,30 +246,30 @@ impl Reclaimer {
         Ok(())
     }
 
-    /// The bases that readers have kept beyond the grace period.
+    /// The bases that readers have kept beyond the grace period. `retired` has the size of each replaced store.
     fn old_bases(
         &self,
         live_bytes: u64,
-        retired: &[(String, u64)],
+        retired: &BTreeMap<String, u64>,
         free_bytes: u64,
     ) -> Vec<(Arc<Pin>, Footprint)> {
-        let disk_bytes = live_bytes + retired.iter().map(|(_, bytes)| bytes).sum::<u64>();
+        let disk_bytes = live_bytes + retired.values().sum::<u64>();
         let packed_percent = self.monitor.packed_percent.load(Ordering::Relaxed);
         let mut published = lock(&self.published);
         published.retain(|base| base.pin.strong_count() > 0);
         let Some((latest, replaced)) = published.split_last_mut() else { return Vec::new() };
         let mut old = Vec::new();
         for base in replaced {
-            let (since, earlier_bytes) = *base.replaced.get_or_insert((Instant::now(), disk_bytes));
-            let Some(pin) = (since.elapsed() >= GRACE).then(|| base.pin.upgrade()).flatten() else {
+            let earlier = *base.replaced.get_or_insert(Replaced { since: Instant::now(), disk_bytes });
+            if earlier.since.elapsed() < GRACE {
                 continue;
-            };
+            }
+            let Some(pin) = base.pin.upgrade() else { continue };
             let added_bytes = latest.content_bytes.saturating_sub(base.content_bytes);
-            let own = retired.iter().find(|(name, _)| name == pin.store_name());
             let footprint = Footprint {
                 disk_bytes,
-                growth_bytes: disk_bytes.saturating_sub(earlier_bytes + added_bytes),
-                retired_bytes: own.map_or(0, |(_, bytes)| *bytes),
+                growth_bytes: disk_bytes.saturating_sub(earlier.disk_bytes + added_bytes),
+                retired_bytes: retired.get(pin.store_name()).copied().unwrap_or(0),
                 bloated_bytes: bloated_bytes(base.content_bytes + added_bytes, packed_percent),
                 free_bytes,
             };

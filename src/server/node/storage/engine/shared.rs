@@ -195,8 +195,11 @@ impl SharedEngine {
             let rows = scan(&self.layers, space, (Bound::Unbounded, Bound::Unbounded), true);
             rows.map(move |found| found.map(|(key, row)| (space, key, row)))
         });
-        let rows = rows
-            .inspect(|found| found.iter().for_each(|(_, key, row)| progress(key.len() + row.inline_bytes())));
+        let rows = rows.inspect(|found| {
+            if let Ok((_, key, row)) = found {
+                progress(key.len() + row.inline_bytes());
+            }
+        });
         // An engine in memory converts nothing.
         let apart_bytes_min = if self.is_on_disk() { self.sizes().apart_bytes_min } else { usize::MAX };
         values::check(rows, &self.head.values, self.head.level(), apart_bytes_min)
@@ -217,9 +220,37 @@ impl SharedEngine {
         self.append(space, key, row);
     }
 
+    /// Sets or deletes a row in the active layer, and returns the row that the engine had.
+    fn replace_row(
+        &mut self,
+        space: Space,
+        key: &Key,
+        row: Option<&IndexRow>,
+    ) -> Result<Option<IndexRow>, EngineError> {
+        // Without a store the layer has all rows, so it knows the old one, and a delete has nothing to hide.
+        if !self.is_on_disk() {
+            let layer = self.layers.active_mut();
+            return Ok(match row {
+                Some(row) => layer.insert(space, key.clone(), Some(row.clone())),
+                None => layer.remove(space, key),
+            });
+        }
+        if space == Space::Table(Table::Events) && (row.is_none() || *key < self.swept) {
+            self.swept = key.clone();
+        }
+        let before = match space {
+            Space::Table(Table::Meta) => self.head.meta_row(key).cloned().map(IndexRow::from),
+            Space::Values => None,
+            _ => self.lookup(space, key)?,
+        };
+        self.layers.active_mut().insert(space, key.clone(), row.cloned());
+        Ok(before)
+    }
+
     /// Updates what the head derives from a row, except for the counts.
     fn account(&mut self, space: Space, key: &Key, before: Option<&IndexRow>, after: Option<&IndexRow>) {
-        let [old, new] = [before, after].map(|row| row.map(IndexRow::value_bytes));
+        let old = before.map(IndexRow::value_bytes);
+        let new = after.map(IndexRow::value_bytes);
         let recount = |count: &mut u64| *count = *count + u64::from(new.is_some()) - u64::from(old.is_some());
         match space {
             Space::Live => self.head.usage.replace_key(key.len(), old, new),
@@ -251,22 +282,7 @@ impl Spaces for SharedEngine {
         key: Key,
         row: Option<IndexRow>,
     ) -> Result<Option<IndexRow>, EngineError> {
-        let before = if self.is_on_disk() {
-            if space == Space::Table(Table::Events) && (row.is_none() || key < self.swept) {
-                self.swept = key.clone();
-            }
-            let before = match space {
-                Space::Table(Table::Meta) => self.head.meta_row(&key).cloned().map(IndexRow::from),
-                Space::Values => None,
-                _ => self.lookup(space, &key)?,
-            };
-            self.layers.active_mut().insert(space, key.clone(), row.clone());
-            before
-        } else if row.is_some() {
-            self.layers.active_mut().insert(space, key.clone(), row.clone())
-        } else {
-            self.layers.active_mut().remove(space, &key)
-        };
+        let before = self.replace_row(space, &key, row.as_ref())?;
         self.account(space, &key, before.as_ref(), row.as_ref());
         let failure = Cell::new(None);
         let keys_from = |from: &[u8]| keys_from(&self.layers, from, Bound::Unbounded, &failure);
@@ -327,7 +343,13 @@ fn keys_from<'a>(
     failure: &'a Cell<Option<EngineError>>,
 ) -> impl Iterator<Item = Key> + use<'a> {
     let rows = scan(layers, Space::Live, (Bound::Included(from), end), false);
-    rows.map_while(|found| found.map(|(key, _)| key).map_err(|error| failure.set(Some(error))).ok())
+    rows.map_while(|found| match found {
+        Ok((key, _)) => Some(key),
+        Err(error) => {
+            failure.set(Some(error));
+            None
+        }
+    })
 }
 
 impl View for SharedEngine {
@@ -338,7 +360,10 @@ impl View for SharedEngine {
     fn range(&self, keys: &KeyRange) -> impl Iterator<Item = Result<KeyValue, EngineError>> {
         let mut has_failed = false;
         self.index_range(keys).map_while(move |found| {
-            let kv = (!has_failed).then(|| found.and_then(|(key, row)| row.key_value(key, self, true)))?;
+            if has_failed {
+                return None;
+            }
+            let kv = found.and_then(|(key, row)| row.key_value(key, self, true));
             has_failed = kv.is_err();
             Some(kv)
         })
@@ -405,7 +430,10 @@ impl Tables for SharedEngine {
     ) -> impl Iterator<Item = Result<(Key, Row), EngineError>> {
         let mut has_failed = false;
         self.stored_rows(table, from, until).map_while(move |found| {
-            let row = (!has_failed).then(|| found.and_then(|(key, row)| Ok((key, row.load(self)?))))?;
+            if has_failed {
+                return None;
+            }
+            let row = found.and_then(|(key, row)| Ok((key, row.load(self)?)));
             has_failed = row.is_err();
             Some(row)
         })

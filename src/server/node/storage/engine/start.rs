@@ -38,21 +38,40 @@ impl Files<'_> {
     /// Opens a store or an image, unless it is incomplete.
     fn try_open(&self, name: &Name) -> io::Result<Option<(StoredEngine, Header)>> {
         let Files(stores) = self;
-        let (found, origin) = if name.kind() == EngineKind::Memory {
+        if name.kind() == EngineKind::Memory {
             let image = backup::read(&stores.disk.open(&name.0)?)?;
-            (StoredEngine::new(stores, image.state, None), None)
-        } else if let Some((found, origin)) = StoredEngine::of_store(stores, &name.0, name.kind())? {
-            (found, Some(origin))
-        } else {
+            let found = StoredEngine::new(stores, image.state, None);
+            // An image never changes after it is written, and records no log.
+            let header = Header {
+                applied: found.position().applied,
+                was_live: false,
+                is_of_this_log: true,
+                size_bytes: found.engine.size_bytes(),
+            };
+            return Ok(Some((found, header)));
+        }
+        let Some((found, origin)) = StoredEngine::of_store(stores, &name.0, name.kind())? else {
             return Ok(None);
         };
         let header = Header {
             applied: found.position().applied,
-            was_live: origin.is_some_and(|origin| origin.was_live),
-            is_of_this_log: origin.is_none_or(|origin| origin.log == stores.log),
+            was_live: origin.was_live,
+            is_of_this_log: origin.log == stores.log,
             size_bytes: found.engine.size_bytes(),
         };
         Ok(Some((found, header)))
+    }
+
+    /// The remedy for a store that cannot be opened, if the cause lies outside its files.
+    fn outside_remedy(&self, kind: io::ErrorKind, problem: &str) -> Option<&'static str> {
+        if let Some(remedy) = system_remedy(problem) {
+            return Some(remedy);
+        }
+        match kind {
+            io::ErrorKind::InvalidInput if self.0.options.direct_io => Some("Omit --direct-io"),
+            io::ErrorKind::WouldBlock => Some("Stop the process that uses it"),
+            _ => None,
+        }
     }
 }
 
@@ -62,14 +81,16 @@ impl store::Stores for Files<'_> {
     type Error = ServerError;
 
     fn list(&self) -> Result<Vec<Listed<Name>>, ServerError> {
-        let mut names = self.0.disk.names()?;
-        names.retain(|name| store_of(name).is_some() || image_end(name).is_some());
-        let describe = |name: Name| Listed {
-            is_configured: name.kind() == self.0.options.kind,
-            image_end: image_end(&name.0),
-            name,
-        };
-        Ok(names.into_iter().map(Name).map(describe).collect())
+        let mut listed = Vec::new();
+        for name in self.0.disk.names()? {
+            let image_end = image_end(&name);
+            if store_of(&name).is_none() && image_end.is_none() {
+                continue;
+            }
+            let name = Name(name);
+            listed.push(Listed { is_configured: name.kind() == self.0.options.kind, image_end, name });
+        }
+        Ok(listed)
     }
 
     fn open(&self, name: &Name) -> Opened<StoredEngine, ServerError> {
@@ -79,12 +100,8 @@ impl store::Stores for Files<'_> {
             Err(error) => error,
         };
         let problem = format!("cannot open {}: {}", name.0, cause(&error));
-        let remedy = system_remedy(&problem).or(match error.kind() {
-            io::ErrorKind::InvalidInput if self.0.options.direct_io => Some("Omit --direct-io"),
-            io::ErrorKind::WouldBlock => Some("Stop the process that uses it"),
-            _ => None,
-        });
-        match remedy {
+        // A damaged store may be replaced and removed, so an error with another cause must not count as damage.
+        match self.outside_remedy(error.kind(), &problem) {
             Some(remedy) => {
                 Opened::Unavailable(io::Error::new(error.kind(), format!("{problem}. {remedy}")).into())
             }
@@ -110,17 +127,9 @@ impl store::StoresMut for Files<'_> {
             old.key_count(),
             old.size_bytes() >> 20
         );
-        let explain = |error: io::Error| {
-            if !is_full(&error) {
-                return error;
-            }
-            let remedy = format!(
-                "The {kind} store is unchanged. Free space for a second copy, or start with --engine {kind}"
-            );
-            io::Error::new(error.kind(), format!("cannot convert the store to {wanted}: {error}. {remedy}"))
-        };
-        let mut new = StoredEngine::of_view(self.0, old).map_err(explain)?;
-        new.secure().map_err(explain)?;
+        let mut new =
+            StoredEngine::of_view(self.0, old).map_err(|error| explain_conversion(error, kind, wanted))?;
+        new.secure().map_err(|error| explain_conversion(error, kind, wanted))?;
         tracing::info!("converted the store to {wanted}");
         Ok(new)
     }
@@ -162,6 +171,16 @@ impl store::StoresMut for Files<'_> {
     }
 }
 
+/// Adds the remedy if the conversion of a store found the disk full.
+fn explain_conversion(error: io::Error, kind: EngineKind, wanted: EngineKind) -> io::Error {
+    if !is_full(&error) {
+        return error;
+    }
+    let remedy =
+        format!("The {kind} store is unchanged. Free space for a second copy, or start with --engine {kind}");
+    io::Error::new(error.kind(), format!("cannot convert the store to {wanted}: {error}. {remedy}"))
+}
+
 fn describe(problems: &[Problem<Name, ServerError>]) -> String {
     let texts = problems.iter().map(|problem| match problem {
         Problem::Behind(Name(name), last) => format!("{name} ends at entry {last}"),
@@ -192,15 +211,14 @@ pub(crate) fn load<D: Disk>(
     files: &Snapshots<D>,
     snapshot: &SnapshotMeta,
 ) -> Result<StoredEngine, ServerError> {
-    // The level follows the keys, but decides where a store puts their values.
+    let failed = |source| ServerError::Snapshot { last: snapshot.last, source };
+    // The level decides where a store puts values, but follows the keys in the file. So a store needs two passes.
     let level = if stores.options.is_on_disk() {
-        files.load(snapshot, |more| read_level(more))
+        files.load(snapshot, |more| read_level(more)).map_err(failed)?
     } else {
-        Ok(Level::FIRST)
+        Level::FIRST
     };
-    let loaded =
-        level.and_then(|level| files.load(snapshot, |more| StoredEngine::of_snapshot(stores, level, more)));
-    loaded.map_err(|source| ServerError::Snapshot { last: snapshot.last, source })
+    files.load(snapshot, |more| StoredEngine::of_snapshot(stores, level, more)).map_err(failed)
 }
 
 /// Opens the configured engine at or after the log's snapshot, and removes all other stores.

@@ -86,14 +86,15 @@ pub(super) fn encode_row(IndexRow { words, value }: &IndexRow, out: &mut Vec<u8>
 pub(super) fn decode_row(key: &[u8], value: &[u8], has_bytes: bool) -> io::Result<IndexRow> {
     let mut reader = Reader::new(value);
     let mut words = [reader.u64()?, reader.u64()?, reader.u64()?, reader.u64()?];
-    let value = if words[0] & IS_APART != 0 && split(key).is_some_and(|(space, _)| Space::has_records(space))
-    {
+    // Only a record begins with a revision. In any other row, that bit is part of the word.
+    let is_apart = words[0] & IS_APART != 0 && split(key).is_some_and(|(space, _)| Space::has_records(space));
+    if is_apart {
         words[0] &= !IS_APART;
-        Value::Apart(Reference { id: reader.u64()?, length: reader.u32()? })
-    } else {
-        Value::Inline(Bytes::from(if has_bytes { &value[reader.offset()..] } else { &[] }))
-    };
-    Ok(IndexRow { words, value })
+        let reference = Reference { id: reader.u64()?, length: reader.u32()? };
+        return Ok(IndexRow { words, value: Value::Apart(reference) });
+    }
+    let bytes = if has_bytes { &value[reader.offset()..] } else { &[] };
+    Ok(IndexRow { words, value: Value::Inline(Bytes::from(bytes)) })
 }
 
 /// The name and the role of a store, which its tree needs too.
@@ -119,17 +120,18 @@ impl Role {
     pub(super) fn with_space(&self, mut write: impl FnMut() -> io::Result<()>) -> io::Result<()> {
         loop {
             match write() {
-                Err(error) if is_full(&error) && self.is_live() => {
-                    // The member itself may hold the space, and no other thread would free it.
-                    if self.reclaimer.upgrade().map_or(Ok(false), |reclaimer| reclaimer.make_room())? {
-                        continue;
-                    }
-                    self.monitor.is_full.store(true, Ordering::Relaxed);
-                    self.monitor.check_running()?;
-                    thread::sleep(FULL_DISK_PAUSE);
-                }
+                Err(error) if is_full(&error) && self.is_live() => {}
                 outcome => return outcome,
             }
+            // The member itself may hold the space, and no other thread would free it.
+            if let Some(reclaimer) = self.reclaimer.upgrade()
+                && reclaimer.make_room()?
+            {
+                continue;
+            }
+            self.monitor.is_full.store(true, Ordering::Relaxed);
+            self.monitor.check_running()?;
+            thread::sleep(FULL_DISK_PAUSE);
         }
     }
 
@@ -167,5 +169,6 @@ impl Store {
 
 /// The writes of a batch to the keys before `until`, or all of them.
 pub(super) fn writes_before<'a>(batch: &'a [Write], until: Option<&[u8]>) -> &'a [Write] {
-    &batch[..batch.partition_point(|(key, _)| until.is_none_or(|until| key.as_slice() < until))]
+    let Some(until) = until else { return batch };
+    &batch[..batch.partition_point(|(key, _)| key.as_slice() < until)]
 }

@@ -56,16 +56,20 @@ impl StoredEngine {
         D: Disk<File: Send> + Send + Sync + 'static,
     {
         let stores = Arc::new(Stores::new(AnyDisk::new(disk), options, 0)?);
-        let listed = candidates(&Files(&stores))?.into_iter();
-        for Name(name) in listed.filter(|it| it.is_configured && options.is_on_disk()).map(|it| it.name) {
-            let named =
-                |error: io::Error| io::Error::new(error.kind(), format!("cannot open {name}: {error}"));
-            if let Some((found, _)) = StoredEngine::of_store(&stores, &name, options.kind).map_err(named)? {
+        for listed in candidates(&Files(&stores))? {
+            if !listed.is_configured || !options.is_on_disk() {
+                continue;
+            }
+            let Name(name) = listed.name;
+            let opened = StoredEngine::of_store(&stores, &name, options.kind)
+                .map_err(|error| io::Error::new(error.kind(), format!("cannot open {name}: {error}")))?;
+            if let Some((found, _)) = opened {
                 return Ok(found);
             }
         }
         let mut empty = StoredEngine::create(&stores)?;
-        empty.flush().map(|()| empty)
+        empty.flush()?;
+        Ok(empty)
     }
 
     /// Makes all changes durable, if the engine is on disk.
@@ -108,13 +112,12 @@ impl StoredEngine {
     /// An empty engine of the configured kind. Its store is incomplete until the first [`flush`](StoredEngine::flush).
     pub(crate) fn create(stores: &Arc<Stores>) -> io::Result<StoredEngine> {
         let empty = SharedEngine::new(SESSION_TTL_ENTRIES);
-        let writer =
-            stores.options.is_on_disk().then(|| Writer::new(stores, stores.create()?, None)).transpose()?;
-        Ok(StoredEngine::new(
-            stores,
-            SharedEngine::over(writer.as_ref().map(Writer::base), empty.head),
-            writer,
-        ))
+        if !stores.options.is_on_disk() {
+            return Ok(StoredEngine::new(stores, empty, None));
+        }
+        let writer = Writer::new(stores, stores.create()?, None)?;
+        let engine = SharedEngine::over(Some(writer.base()), empty.head);
+        Ok(StoredEngine::new(stores, engine, Some(writer)))
     }
 
     /// Opens a store, unless it is incomplete.
@@ -172,17 +175,18 @@ impl StoredEngine {
     pub(super) fn of_view(stores: &Arc<Stores>, view: &SharedEngine) -> io::Result<StoredEngine> {
         StoredEngine::filled(stores, |new| {
             new.engine.head.replicated = view.head.replicated.clone();
-            let all = KeyRange::all();
             let level = view.head.level();
-            let live = view.range(&all).map(|kv| kv.map(|kv| (Space::Live, kv.key, Row::from(kv.record))));
-            let rows_of = |table| {
-                view.rows(table, "".into())
-                    .map(move |row| row.map(|(key, row)| (Space::Table(table), key, row)))
-            };
-            for found in live.chain(Table::ALL.into_iter().flat_map(rows_of)) {
-                let (space, key, row) = found?;
-                new.engine.append_whole(level, space, key, row);
+            for found in view.range(&KeyRange::all()) {
+                let KeyValue { key, record } = found?;
+                new.engine.append_whole(level, Space::Live, key, record.into());
                 new.make_room("converting the store")?;
+            }
+            for table in Table::ALL {
+                for found in view.rows(table, "".into()) {
+                    let (key, row) = found?;
+                    new.engine.append_whole(level, Space::Table(table), key, row);
+                    new.make_room("converting the store")?;
+                }
             }
             Ok(())
         })
@@ -193,21 +197,24 @@ impl StoredEngine {
         self.stores.monitor.check_running()?;
         if self.reported_at.elapsed() >= PROGRESS_INTERVAL {
             self.reported_at = Instant::now();
-            let keys = self.engine.key_count();
-            let done = self.engine.size_bytes().saturating_sub(self.awaited_bytes);
-            match self.total_bytes.map(|total| total.max(done).max(1)) {
-                Some(total) => {
-                    tracing::info!("{work}: {} of {} MiB, {}%", done >> 20, total >> 20, done * 100 / total)
-                }
-                None => tracing::info!("{work}: {keys} keys, {} MiB so far", done >> 20),
-            }
+            self.report_progress(work);
         }
-        match &mut self.writer {
-            Some(writer) if self.engine.unflushed_bytes() >= self.stores.options.flush_bytes() => {
-                writer.flush(&mut self.engine, false)
-            }
-            _ => Ok(()),
+        let Some(writer) = &mut self.writer else { return Ok(()) };
+        if self.engine.unflushed_bytes() < self.stores.options.flush_bytes() {
+            return Ok(());
         }
+        writer.flush(&mut self.engine, false)
+    }
+
+    fn report_progress(&self, work: &str) {
+        let done = self.engine.size_bytes().saturating_sub(self.awaited_bytes);
+        let Some(total) = self.total_bytes else {
+            tracing::info!("{work}: {} keys, {} MiB so far", self.engine.key_count(), done >> 20);
+            return;
+        };
+        // The total is the donor's figure, which may be 0 or less than what has arrived.
+        let total = total.max(done).max(1);
+        tracing::info!("{work}: {} of {} MiB, {}%", done >> 20, total >> 20, done * 100 / total);
     }
 
     /// Makes the engine durable, so that a checkpoint may name its entry. An engine in memory writes an *image* for that:
@@ -223,10 +230,14 @@ impl StoredEngine {
             self.stores.monitor.check_running()?;
             file.write_at(length_bytes, chunk)?;
             length_bytes += chunk.len() as u64;
-            // Piece by piece, so that no other sync waits for the whole file.
+            // A sync of the log may wait for all unsynced data of the file system, so little of it must build up.
             file.sync()
         });
-        written.inspect_err(|_| drop(disk.remove(IMAGE_WRITING)))?;
+        if let Err(error) = written {
+            // The disk may be full, and the log needs the space that the unfinished file takes.
+            drop(disk.remove(IMAGE_WRITING));
+            return Err(error);
+        }
         disk.rename(IMAGE_WRITING, &image_name(self.position().applied))?;
         disk.sync_names()
     }

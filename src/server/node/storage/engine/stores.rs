@@ -13,7 +13,7 @@ use super::monitor::Monitor;
 use super::options::{EngineKind, Options};
 use super::reclaimer::Reclaimer;
 use super::store::{Role, Store, Tree};
-use crate::server::node::storage::disk::any::AnyDisk;
+use crate::server::node::storage::disk::any::{AnyDisk, AnyFile};
 use crate::server::node::storage::disk::{Disk, create_directory_for_owner};
 use crate::server::node::storage::layout::{store_name, store_of};
 
@@ -46,19 +46,23 @@ impl Stores {
 
     /// Creates an empty store, whose name is durable.
     pub(super) fn create(&self) -> io::Result<Arc<Store>> {
-        let name = store_name(self.last_number.fetch_add(1, Ordering::Relaxed) + 1, self.options.kind);
-        let create = || {
-            match self.options.kind {
-                EngineKind::Fjall => create_directory_for_owner(&self.path_of(&name)?)?,
-                _ => drop(self.disk.create(&name)?),
-            }
-            self.disk.sync_names()?;
-            self.open(&name, self.options.kind)
-        };
-        create().map_err(|error| {
+        let number = self.last_number.fetch_add(1, Ordering::Relaxed) + 1;
+        let name = store_name(number, self.options.kind);
+        self.create_named(&name).map_err(|error| {
+            // The store has no head, so a start would remove it too.
             drop(self.disk.remove(&name));
             io::Error::new(error.kind(), format!("cannot create {name}: {error}"))
         })
+    }
+
+    fn create_named(&self, name: &str) -> io::Result<Arc<Store>> {
+        if self.options.kind == EngineKind::Fjall {
+            create_directory_for_owner(&self.path_of(name)?)?;
+        } else {
+            self.disk.create(name)?;
+        }
+        self.disk.sync_names()?;
+        self.open(name, self.options.kind)
     }
 
     pub(super) fn open(&self, name: &str, kind: EngineKind) -> io::Result<Arc<Store>> {
@@ -73,27 +77,26 @@ impl Stores {
             failure: OnceLock::new(),
         });
         let tree: Box<dyn Tree> = if kind == EngineKind::Fjall {
-            Box::new(Lsm::open(
-                self.path_of(name)?,
-                Arc::clone(&role),
-                Options { cache_bytes, ..self.options },
-            )?)
+            let options = Options { cache_bytes, ..self.options };
+            Box::new(Lsm::open(self.path_of(name)?, Arc::clone(&role), options)?)
         } else {
-            let open =
-                || if self.options.direct_io { self.disk.open_direct(name) } else { self.disk.open(name) };
-            let readers = Readers::open(open)?;
-            let writer = (!self.is_read_only).then(open).transpose()?;
-            Box::new(BTree::open(
-                Blocks::new(Arc::clone(&role), readers, writer, self.options.direct_io)?,
-                cache_bytes,
-            )?)
+            let readers = Readers::open(|| self.open_file(name))?;
+            let writer = if self.is_read_only { None } else { Some(self.open_file(name)?) };
+            let blocks = Blocks::new(Arc::clone(&role), readers, writer, self.options.direct_io)?;
+            Box::new(BTree::open(blocks, cache_bytes)?)
         };
         Ok(Arc::new(Store { tree, role }))
     }
 
+    fn open_file(&self, name: &str) -> io::Result<AnyFile> {
+        if self.options.direct_io { self.disk.open_direct(name) } else { self.disk.open(name) }
+    }
+
     fn path_of(&self, name: &str) -> io::Result<std::path::PathBuf> {
-        let unsupported =
-            || io::Error::new(io::ErrorKind::Unsupported, "fjall needs a directory of the local file system");
-        Ok(self.disk.path().ok_or_else(unsupported)?.join(name))
+        let Some(directory) = self.disk.path() else {
+            let reason = "fjall needs a directory of the local file system";
+            return Err(io::Error::new(io::ErrorKind::Unsupported, reason));
+        };
+        Ok(directory.join(name))
     }
 }

@@ -5,13 +5,12 @@
 //! last piece, which makes the new store complete, and the writer goes on with that one.
 
 use std::io;
-use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
 use super::base::Base;
 use super::head::{Head, Origin};
-use super::layer::change_bytes;
+use super::layer::batch_bytes;
 use super::options::Options;
 use super::reclaimer::{SLACK_BYTES, bloated_bytes};
 use super::shared::{Flush, SharedEngine};
@@ -40,12 +39,26 @@ pub(crate) struct Writer {
     origin: Origin,
     /// The head that the store has, unless the store is incomplete.
     pub(super) head: Option<Head>,
-    /// The new store of a rewrite, and the first key that it lacks. The reclaimer owns the store.
-    rewrite: Option<(Weak<Store>, Vec<u8>)>,
+    rewrite: Option<Rewrite>,
     /// The most content that the store has had during that rewrite.
     rewritten_bytes: u64,
     /// What flushes have written to the part that is not yet copied, since the last step of that rewrite.
     added_bytes: u64,
+}
+
+/// A rewrite that is under way.
+struct Rewrite {
+    /// The new store. The reclaimer owns it.
+    store: Weak<Store>,
+    /// The first key that the new store lacks.
+    rest: Vec<u8>,
+}
+
+impl Rewrite {
+    /// The new store. Fails as a full disk does if a flush has taken its space.
+    fn store(&self) -> io::Result<Arc<Store>> {
+        self.store.upgrade().ok_or_else(|| io::ErrorKind::StorageFull.into())
+    }
 }
 
 impl Writer {
@@ -87,6 +100,7 @@ impl Writer {
 
     /// The member runs on this store from now on.
     pub(crate) fn go_live(&mut self) {
+        assert!(self.head.is_some(), "a member runs only on a complete store");
         self.origin.was_live = true;
         self.store.role.is_live.store(true, Ordering::Relaxed);
         self.stores.reclaimer.set_live(&self.store);
@@ -95,7 +109,10 @@ impl Writer {
     /// Returns the error of the first read of this store that failed. The server stops for it. A replaced
     /// store is not checked, because the member no longer depends on it.
     pub(crate) fn check_reads(&self) -> io::Result<()> {
-        self.store.role.failure.get().map_or(Ok(()), |reason| Err(io::Error::other(reason.as_str())))
+        match self.store.role.failure.get() {
+            Some(reason) => Err(io::Error::other(reason.as_str())),
+            None => Ok(()),
+        }
     }
 
     /// Writes a flush atomically and durably, and returns its batch. Without `completes`, an incomplete store stays so.
@@ -145,9 +162,8 @@ impl Writer {
 
     /// Whether the store is worth a rewrite.
     pub(crate) fn is_bloated(&self, is_idle: bool) -> io::Result<bool> {
-        if is_idle
-            && self.store.tree.tombstones() >= TOMBSTONES_MIN.max(self.content_bytes() / BYTES_PER_TOMBSTONE)
-        {
+        let tombstones_limit = TOMBSTONES_MIN.max(self.content_bytes() / BYTES_PER_TOMBSTONE);
+        if is_idle && self.store.tree.tombstones() >= tombstones_limit {
             return Ok(true);
         }
         if self.store.tree.compacts_values() && self.is_worth_renewing() {
@@ -162,9 +178,12 @@ impl Writer {
 
     /// Whether the store is converted and has values apart, and the disk can hold it twice more.
     fn is_worth_renewing(&self) -> bool {
-        let has_space = |path: PathBuf| require_space(&path, 2 * self.content_bytes() + SLACK_BYTES).is_ok();
-        self.head.as_ref().is_some_and(|head| head.values.next > 0 && head.values.unconverted.is_none())
-            && self.stores.disk.path().is_some_and(has_space)
+        let Some(head) = &self.head else { return false };
+        if head.values.next == 0 || head.values.unconverted.is_some() {
+            return false;
+        }
+        let Some(path) = self.stores.disk.path() else { return false };
+        require_space(&path, 2 * self.content_bytes() + SLACK_BYTES).is_ok()
     }
 
     pub(crate) fn is_rewriting(&self) -> bool {
@@ -173,11 +192,10 @@ impl Writer {
 
     /// Repeats the batch of a flush in the new store of a rewrite.
     pub(crate) fn follow(&mut self, batch: &[Write]) -> io::Result<()> {
-        let Some((new, rest)) = &self.rewrite else { return Ok(()) };
-        let copied = writes_before(batch, Some(rest));
-        unfinished(new)?.write(copied)?;
-        let uncopied = &batch[copied.len()..];
-        self.added_bytes += uncopied.iter().map(|(key, row)| change_bytes(key, row.as_ref())).sum::<u64>();
+        let Some(rewrite) = &self.rewrite else { return Ok(()) };
+        let copied = writes_before(batch, Some(&rewrite.rest));
+        rewrite.store()?.write(copied)?;
+        self.added_bytes += batch_bytes(&batch[copied.len()..]);
         Ok(())
     }
 
@@ -185,24 +203,30 @@ impl Writer {
     pub(crate) fn rewrite(&mut self) -> io::Result<Option<Arc<Store>>> {
         let earlier_bytes = if self.is_rewriting() { self.rewritten_bytes } else { 0 };
         self.rewritten_bytes = self.content_bytes().max(earlier_bytes);
-        let (new, from) = match &mut self.rewrite {
-            Some(rewrite) => rewrite,
-            none => none.insert((self.stores.reclaimer.begin_rewrite(self.stores.create()?), Vec::new())),
-        };
-        let new = unfinished(new)?;
+        if self.rewrite.is_none() {
+            let store = self.stores.reclaimer.begin_rewrite(self.stores.create()?);
+            self.rewrite = Some(Rewrite { store, rest: Vec::new() });
+        }
+        let rewrite = self.rewrite.as_mut().expect("the rewrite has begun");
+        let new = rewrite.store()?;
         // A step copies more than the flushes before it have added. Otherwise steady writes would outrun the rewrite.
         let step_bytes = self.stores.options.flush_bytes() + std::mem::take(&mut self.added_bytes);
-        let (piece, rest) = self.base.piece(from.clone(), None, step_bytes)?;
+        let (piece, rest) = self.base.piece(rewrite.rest.clone(), None, step_bytes)?;
         // A rewrite that cannot fit gives up before clients notice a full disk.
         if let Some(path) = self.stores.disk.path() {
-            let piece_bytes: u64 = piece.iter().map(|(key, row)| change_bytes(key, row.as_ref())).sum();
-            require_space(&path, 2 * piece_bytes + self.rewritten_bytes.min(RESERVE_BYTES))?;
+            require_space(&path, 2 * batch_bytes(&piece) + self.rewritten_bytes.min(RESERVE_BYTES))?;
         }
         new.write(&piece)?;
         if let Some(rest) = rest {
-            *from = rest;
+            rewrite.rest = rest;
             return Ok(None);
         }
+        self.finish_rewrite(new).map(Some)
+    }
+
+    /// Goes on with the new store, which has all rows. Returns the old one.
+    fn finish_rewrite(&mut self, new: Arc<Store>) -> io::Result<Arc<Store>> {
+        // The writer stays with the old store after an error, so all that can fail comes first.
         let base = Base::of(&new)?;
         let disk_bytes = new.tree.lasting_bytes()?;
         self.base = base;
@@ -212,25 +236,23 @@ impl Writer {
         // A small store is mostly overhead, which says nothing about a large one.
         self.origin.packed_percent = disk_bytes * 100 / self.rewritten_bytes.max(SLACK_BYTES);
         new.role.is_live.store(self.store.role.is_live(), Ordering::Relaxed);
-        Ok(Some(std::mem::replace(&mut self.store, new)))
+        Ok(std::mem::replace(&mut self.store, new))
     }
 
     /// Gives up a rewrite, and removes its store.
     pub(crate) fn cancel_rewrite(&mut self) -> io::Result<()> {
-        let reclaimer = &self.stores.reclaimer;
-        let new = self.rewrite.take().and_then(|_| reclaimer.take_rewrite());
-        new.map_or(Ok(()), |new| reclaimer.remove(new))
+        if self.rewrite.take().is_none() {
+            return Ok(());
+        }
+        // A flush that needed the space may have removed the store already.
+        let Some(new) = self.stores.reclaimer.take_rewrite() else { return Ok(()) };
+        self.stores.reclaimer.remove(new)
     }
 
     /// Ends the writer, and returns its store.
     pub(crate) fn into_store(self) -> Arc<Store> {
         Arc::clone(&self.store)
     }
-}
-
-/// The new store of a rewrite. Fails as a full disk does if a flush has taken its space.
-fn unfinished(store: &Weak<Store>) -> io::Result<Arc<Store>> {
-    store.upgrade().ok_or_else(|| io::ErrorKind::StorageFull.into())
 }
 
 impl Drop for Writer {
