@@ -64,18 +64,28 @@ fn needed_bytes(versions: &Versions, strategy: &Leveled) -> Option<u64> {
     }
 }
 
-/// The next compaction and the free space that it needs, if one is due.
-fn plan(versions: &Versions) -> Option<(Leveled, u64)> {
+/// A compaction, and the free space that it needs.
+struct Plan {
+    strategy: Leveled,
+    needed_bytes: u64,
+}
+
+/// The next compaction, if one is due.
+fn plan(versions: &Versions) -> Option<Plan> {
     let limit_bytes = free_bytes(versions.path()).unwrap_or(u64::MAX).min(COMPACTION_BYTES_MAX);
-    let usual_bytes = needed_bytes(versions, &usual_strategy())?;
-    if usual_bytes <= limit_bytes {
-        return Some((usual_strategy(), usual_bytes));
+    let usual = Plan { needed_bytes: needed_bytes(versions, &usual_strategy())?, strategy: usual_strategy() };
+    if usual.needed_bytes <= limit_bytes {
+        return Some(usual);
     }
-    let smaller = LEVEL_1_TABLES[1..].iter().map(|tables| strategy(*tables)).find_map(|strategy| {
-        let bytes = needed_bytes(versions, &strategy).filter(|bytes| *bytes <= limit_bytes)?;
-        Some((strategy, bytes))
-    });
-    smaller.or(Some((usual_strategy(), usual_bytes)))
+    for tables in &LEVEL_1_TABLES[1..] {
+        let strategy = strategy(*tables);
+        if let Some(needed_bytes) = needed_bytes(versions, &strategy)
+            && needed_bytes <= limit_bytes
+        {
+            return Some(Plan { strategy, needed_bytes });
+        }
+    }
+    Some(usual)
 }
 
 /// Makes the thread look for versions to drop and tables to compact.
@@ -179,7 +189,7 @@ impl Shared {
                 continue;
             }
             self.versions.drop_unread()?;
-            let Some((strategy, needed_bytes)) = plan(&self.versions) else {
+            let Some(Plan { strategy, needed_bytes }) = plan(&self.versions) else {
                 *self.shortage() = None;
                 _ = signals.recv();
                 continue;
@@ -188,9 +198,13 @@ impl Shared {
                 _ = signals.recv_timeout(FULL_DISK_PAUSE);
                 continue;
             }
-            let compacted = require_space(self.versions.path(), needed_bytes).and_then(|()| {
-                self.versions.compact(strategy).inspect_err(|_| retry_at = Instant::now() + FAILED_PAUSE)
-            });
+            let mut compacted = require_space(self.versions.path(), needed_bytes);
+            if compacted.is_ok() {
+                compacted = self.versions.compact(strategy);
+                if compacted.is_err() {
+                    retry_at = Instant::now() + FAILED_PAUSE;
+                }
+            }
             match compacted {
                 Ok(()) => *self.shortage() = None,
                 Err(error) if is_full(&error) => {

@@ -153,6 +153,7 @@ impl Versions {
             if self.tree.tree_config().kv_separation_opts.is_some() {
                 File::open(self.path().join(BLOBS_FOLDER))?.sync_all()?;
             }
+            // An open view is ahead of the counter, and would see an ingestion with a lower number than its own.
             if let Some(newest) = self.views().keys().next_back() {
                 self.next.fetch_max(*newest);
             }
@@ -237,7 +238,8 @@ fn next_blob_file(tree: &AnyTree) -> u64 {
 fn remove_files(directory: &Path, is_left_over: impl Fn(u64) -> bool) -> io::Result<()> {
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
-        if !entry.file_name().to_str().and_then(|name| name.parse().ok()).is_some_and(&is_left_over) {
+        let Ok(number) = entry.file_name().to_string_lossy().parse() else { continue };
+        if !is_left_over(number) {
             continue;
         }
         match fs::remove_file(entry.path()) {
