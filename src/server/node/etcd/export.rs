@@ -111,12 +111,15 @@ fn write_keys(
         sequence = if revision == last { sequence + 1 } else { 0 };
         last = revision;
         let mut row_key = row_key(revision, sequence);
-        row_key.extend(record.is_none().then_some(b't'));
+        if record.is_none() {
+            row_key.push(b't');
+        }
         progress(database.size_bytes(), store.usage().total_bytes().max(database.size_bytes()));
         database.put(&row_key, key_value(key, record).encode_to_vec())
     };
     for found in sorter.rows(BY_REVISION, "".into()) {
-        let key = KeyRange::One(found?.0[size_of::<u64>()..].into());
+        let (sort_key, _) = found?;
+        let key = KeyRange::One(sort_key[size_of::<u64>()..].into());
         for kv in range_at(store, &key, meta.compacted.unwrap_or_default()) {
             let kv = kv?;
             put(kv.record.mod_revision, &kv.key, Some(kv.record))?;

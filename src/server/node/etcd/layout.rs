@@ -28,7 +28,7 @@ pub(crate) const FINGERPRINT: &str = ".from-etcd";
 /// The directory of dkv's files, for a path that an operator has given as a data directory.
 pub(crate) fn existing_directory(data: PathBuf) -> PathBuf {
     let converted = data.join(CONVERTED);
-    // etcd's files may have been removed since.
+    // An operator may remove etcd's files after the conversion, so only the fingerprint shows that there was one.
     if converted.join(FINGERPRINT).exists() && !data.join(MEMBER).is_file() { converted } else { data }
 }
 
@@ -69,7 +69,10 @@ pub(crate) fn create_placeholder(data: &Path) -> io::Result<()> {
 /// Whether the data directory has a log of its own, besides `wal_directory`.
 pub(crate) fn has_other_log(data: &Path, wal_directory: &Path) -> io::Result<bool> {
     let own = data.join(WAL);
-    Ok(own.canonicalize().ok() != wal_directory.canonicalize().ok() && !wal::files(&own)?.is_empty())
+    if own.canonicalize().ok() == wal_directory.canonicalize().ok() {
+        return Ok(false);
+    }
+    Ok(!wal::files(&own)?.is_empty())
 }
 
 /// Tells one state of etcd's database from another, without reading all of it.
@@ -99,15 +102,21 @@ pub(crate) fn compare(data: &Path) -> io::Result<Comparison> {
     if !path.try_exists()? {
         return Ok(if data.join(NOTICE).exists() { Comparison::Removed } else { Comparison::Same });
     }
-    // The converted database was valid, so one that is not has changed.
-    let Ok(fingerprint) = Fingerprint::of(&File::open(path)?) else { return Ok(Comparison::Changed) };
+    let database = File::open(path)?;
+    // Only a database with valid meta pages has a fingerprint, and the conversion fails without one. So a file that has
+    // none is not the database that was converted.
+    let Ok(fingerprint) = Fingerprint::of(&database) else { return Ok(Comparison::Changed) };
     fingerprint.compare(&File::open(data.join(CONVERTED).join(FINGERPRINT))?)
 }
 
 /// Whether a file is etcd's database in a directory that dkv has converted.
 pub(crate) fn is_outdated(file: &Path) -> bool {
     let Ok(file) = file.canonicalize() else { return false };
-    file.ends_with(DATABASE) && file.ancestors().nth(3).is_some_and(|data| data.join(NOTICE).exists())
+    if !file.ends_with(DATABASE) {
+        return false;
+    }
+    let depth = Path::new(DATABASE).components().count();
+    file.ancestors().nth(depth).is_some_and(|data| data.join(NOTICE).exists())
 }
 
 impl Fingerprint {
@@ -134,6 +143,8 @@ impl Fingerprint {
             return Ok(Comparison::Same);
         }
         let has_same_content = *self == Fingerprint { modified_seconds: self.modified_seconds, ..recorded };
+        // The fingerprint's own file got the recorded time. A restore leaves that file alone, and a copy of the whole
+        // directory changes its time too.
         let has_lost_times = modified_seconds(file)? != recorded.modified_seconds;
         Ok(if has_same_content && has_lost_times { Comparison::Copied } else { Comparison::Changed })
     }

@@ -88,7 +88,7 @@ fn remove(path: &Path) {
     if let Err(error) = fs::remove_dir_all(path).or_else(|_| fs::remove_dir_all(path))
         && error.kind() != io::ErrorKind::NotFound
     {
-        // A member has a log, and a command has none.
+        // A command sets up no logging, so a warning would be lost there.
         if tracing::dispatcher::has_been_set() {
             tracing::warn!("cannot remove {}: {error}", path.display());
         } else {
@@ -99,9 +99,6 @@ fn remove(path: &Path) {
 
 /// Removes the directories that a crash has left in `parent`. No other process may be using it.
 pub(crate) fn remove_leftovers(parent: &Path) -> io::Result<()> {
-    let is_scratch = |name: &str| {
-        name.strip_prefix(PREFIX).is_some_and(|id| id.len() == 16 && u64::from_str_radix(id, 16).is_ok())
-    };
     for entry in fs::read_dir(parent)? {
         let entry = entry?;
         if entry.file_name().to_str().is_some_and(is_scratch) {
@@ -109,6 +106,11 @@ pub(crate) fn remove_leftovers(parent: &Path) -> io::Result<()> {
         }
     }
     Ok(())
+}
+
+fn is_scratch(name: &str) -> bool {
+    let Some(id) = name.strip_prefix(PREFIX) else { return false };
+    id.len() == 16 && u64::from_str_radix(id, 16).is_ok()
 }
 
 /// Removes all directories of this process, and calls `exit`.

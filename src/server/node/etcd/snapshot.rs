@@ -82,7 +82,7 @@ pub(crate) fn status(file: &File, progress: Progress<'_>) -> io::Result<Status> 
             sum = sum.update(key).update(value);
             status.total_key += 1;
             if bucket == "key" {
-                status.revision = revision(key)?.0.0;
+                status.revision = RowKey::decode(key)?.revision.0;
             }
             done_bytes += (key.len() + value.len()) as u64;
             progress(done_bytes, status.total_size);
@@ -124,7 +124,10 @@ fn replay(
     for_each_change(file, &mut progress, &mut |revision, change| {
         check_running()?;
         replay.advance(revision);
-        change.map_or(Ok(()), |change| Ok(replay.apply(change)?))
+        if let Some(change) = change {
+            replay.apply(change)?;
+        }
+        Ok(())
     })?;
     grant_leases(&database, &mut replay)?;
     let (mut store, detached_keys) = replay.finish(|read_bytes| attaching(read_bytes, done_bytes))?;
@@ -152,21 +155,33 @@ pub(crate) fn for_each_change(
     Database::open(file)?.for_each("key", &mut |key, value| {
         done_bytes += (key.len() + value.len()) as u64;
         progress(done_bytes, total_bytes);
-        let (revision, is_delete) = revision(key)?;
+        let RowKey { revision, is_delete } = RowKey::decode(key)?;
         // `etcdutl snapshot restore --bump-revision` marks its revision with an empty value.
         let change = if value.is_empty() { None } else { Some(change(revision, is_delete, value)?) };
         visit(revision, change)
     })
 }
 
-/// Decodes a revision, and whether it is marked as a delete.
-fn revision(bytes: &[u8]) -> io::Result<(Revision, bool)> {
-    let number = bytes.first_chunk().map(|number| u64::from_be_bytes(*number));
-    match (number, bytes.get(8), bytes.get(17..)) {
-        (Some(number @ ..=FOREIGN_REVISION_MAX), Some(b'_'), Some(mark @ (b"" | b"t"))) => {
-            Ok((Revision(number), !mark.is_empty()))
+/// A key of the bucket `key`, without its sequence number.
+struct RowKey {
+    revision: Revision,
+    is_delete: bool,
+}
+
+impl RowKey {
+    fn decode(bytes: &[u8]) -> io::Result<RowKey> {
+        let malformed = || corrupt("a revision is malformed");
+        let Some((number, [b'_', rest @ ..])) = bytes.split_first_chunk() else { return Err(malformed()) };
+        let number = u64::from_be_bytes(*number);
+        if number > FOREIGN_REVISION_MAX {
+            return Err(malformed());
         }
-        _ => Err(corrupt("a revision is malformed")),
+        let is_delete = match rest.get(size_of::<u64>()..) {
+            Some(b"") => false,
+            Some(b"t") => true,
+            _ => return Err(malformed()),
+        };
+        Ok(RowKey { revision: Revision(number), is_delete })
     }
 }
 
@@ -175,7 +190,7 @@ fn compacted(database: &Database<'_>) -> io::Result<Option<Revision>> {
     let mut compacted = None;
     database.for_each("meta", &mut |key, value| {
         if matches!(key, b"scheduledCompactRev" | b"finishedCompactRev") {
-            compacted = compacted.max(Some(revision(value)?.0));
+            compacted = compacted.max(Some(RowKey::decode(value)?.revision));
         }
         Ok(())
     })?;
@@ -195,7 +210,7 @@ fn change(revision: Revision, is_delete: bool, value: &[u8]) -> io::Result<Chang
         version: kv.version.cast_unsigned(),
         lease: LeaseId(kv.lease),
     };
-    // A member would refuse to load any other record.
+    // A member checks each record when it loads a snapshot. A restore must fail now, and not the start after it.
     if kv.key.is_empty() || record.mod_revision != revision || !record.is_possible() {
         return Err(corrupt(format_args!("a key at revision {} has inconsistent revisions", revision.0)));
     }
@@ -227,25 +242,37 @@ fn accounts(database: &Database<'_>) -> io::Result<Accounts> {
         Ok(())
     })?;
     database.for_each("authUsers", &mut |key, value| {
-        let user = proto::User::decode(value).map_err(corrupt)?;
-        let has_password =
-            !user.password.is_empty() && !user.options.is_some_and(|options| options.no_password);
-        let password = has_password.then(|| user.password.as_slice().into());
-        accounts
-            .users
-            .insert(name(key)?, User { password_set: 1, roles: user.roles.into_iter().collect(), password });
+        let user = decode_user(value)?;
+        accounts.users.insert(name(key)?, user);
         Ok(())
     })?;
     database.for_each("authRoles", &mut |key, value| {
-        let role = proto::Role::decode(value).map_err(corrupt)?;
-        let mut permissions =
-            role.key_permission.into_iter().map(permission).collect::<io::Result<Vec<_>>>()?;
-        permissions.sort_by(|a, b| a.key.cmp(&b.key));
+        let permissions = decode_role(value)?;
         accounts.roles.insert(name(key)?, permissions);
         Ok(())
     })?;
     accounts.summary.version = u64::from(accounts != Accounts::default());
     Ok(accounts)
+}
+
+fn decode_user(value: &[u8]) -> io::Result<User> {
+    let stored = proto::User::decode(value).map_err(corrupt)?;
+    let forbids_password = stored.options.is_some_and(|options| options.no_password);
+    let password = if forbids_password || stored.password.is_empty() {
+        None
+    } else {
+        Some(stored.password.as_slice().into())
+    };
+    Ok(User { password_set: 1, roles: stored.roles.into_iter().collect(), password })
+}
+
+/// The permissions of a role, in the order of their keys.
+fn decode_role(value: &[u8]) -> io::Result<Vec<Permission>> {
+    let stored = proto::Role::decode(value).map_err(corrupt)?;
+    let mut permissions =
+        stored.key_permission.into_iter().map(permission).collect::<io::Result<Vec<_>>>()?;
+    permissions.sort_by(|a, b| a.key.cmp(&b.key));
+    Ok(permissions)
 }
 
 fn name(bytes: &[u8]) -> io::Result<String> {

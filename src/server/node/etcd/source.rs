@@ -137,9 +137,12 @@ impl Source {
         if has_run && members.len() > 1 {
             return Err(Refusal::SeveralMembers(members.len()));
         }
-        let is_in_range = |number: u64| (1..=POSITION_MAX).contains(&number);
-        if self.applied_index > log.last_index || !is_in_range(log.last_index) || !is_in_range(log.last_term)
-        {
+        let positions = 1..=POSITION_MAX;
+        if !positions.contains(&log.last_index) || !positions.contains(&log.last_term) {
+            return Err(Refusal::Mismatch);
+        }
+        // etcd applies only entries that its log has, so a database beyond the log has another history.
+        if self.applied_index > log.last_index {
             return Err(Refusal::Mismatch);
         }
         // etcd acknowledges a write when its log has it, and commits its database later.

@@ -94,6 +94,20 @@ struct HarmlessRequest {
     login: Option<Vec<u8>>,
 }
 
+impl Entry {
+    /// Whether the entry may change the database. To miss a write would lose it, so any unknown entry counts.
+    fn may_write(&self) -> bool {
+        if self.kind != NORMAL {
+            return true;
+        }
+        if self.data.is_empty() {
+            return false;
+        }
+        let Ok(request) = decode::<HarmlessRequest>(&self.data) else { return true };
+        request.v2.is_none() && request.login.is_none()
+    }
+}
+
 /// What a log says about its member.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Log {
@@ -113,17 +127,14 @@ impl Log {
     /// Reads the log in a directory, if that has one.
     pub(super) fn read(directory: &Path) -> io::Result<Option<Log>> {
         let paths = files(directory)?;
+        if paths.is_empty() {
+            return Ok(None);
+        }
         let mut log = Log::default();
         let mut sum = None;
         for path in &paths {
-            let read = File::open(path).and_then(|file| {
-                let length_bytes = file.metadata()?.len();
-                log.read_file(BufReader::new(file), length_bytes, &mut sum)
-            });
-            read.map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", path.display())))?;
-        }
-        if paths.is_empty() {
-            return Ok(None);
+            log.read_path(path, &mut sum)
+                .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", path.display())))?;
         }
         if log.member == 0 || log.cluster == 0 {
             return Err(damaged("it names no member"));
@@ -131,12 +142,21 @@ impl Log {
         Ok(Some(log))
     }
 
+    fn read_path(&mut self, path: &Path, sum: &mut Option<u32>) -> io::Result<()> {
+        let file = File::open(path)?;
+        let length_bytes = file.metadata()?.len();
+        self.read_file(BufReader::new(file), length_bytes, sum)
+    }
+
     /// `sum` is the checksum of the earlier files.
     fn read_file(&mut self, file: impl Read, length_bytes: u64, sum: &mut Option<u32>) -> io::Result<()> {
         let mut file = file.take(length_bytes);
         while let Some(record) = next_record(&mut file)? {
-            // The files before the first one are purged, so its first sum cannot be checked.
-            let expected = sum.map_or(record.checksum, |sum| crc32c::crc32c_append(sum, &record.data));
+            let expected = match *sum {
+                Some(sum) => crc32c::crc32c_append(sum, &record.data),
+                // The files before the first one are purged, so its first sum cannot be checked.
+                None => record.checksum,
+            };
             if record.checksum != expected {
                 return Err(damaged("a checksum is wrong"));
             }
@@ -171,9 +191,7 @@ impl Log {
 
     fn add_entry(&mut self, entry: &Entry) -> io::Result<()> {
         let previous = entry.index.saturating_sub(1);
-        let is_harmless = |request: HarmlessRequest| request.v2.is_some() || request.login.is_some();
-        let changes_nothing = entry.data.is_empty() || decode(&entry.data).is_ok_and(is_harmless);
-        if entry.kind != NORMAL || !changes_nothing {
+        if entry.may_write() {
             self.last_write = entry.index;
         } else if previous != self.last_index {
             // The entry follows purged ones, or replaces the end of the log. The one before it may be a write.
@@ -205,8 +223,13 @@ pub(super) fn files(directory: &Path) -> io::Result<Vec<PathBuf>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries?,
     };
-    let mut paths = entries.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
-    paths.retain(|path| path.extension().is_some_and(|extension| extension == "wal"));
+    let mut paths = Vec::new();
+    for entry in entries {
+        let path = entry?.path();
+        if path.extension().is_some_and(|extension| extension == "wal") {
+            paths.push(path);
+        }
+    }
     paths.sort();
     Ok(paths)
 }
@@ -220,7 +243,8 @@ fn next_record(file: &mut io::Take<impl Read>) -> io::Result<Option<Record>> {
     }
     let mut header = [0; FRAME_HEADER_BYTES as usize];
     file.read_exact(&mut header)?;
-    let padding_bytes = u64::from(std::mem::take(&mut header[7]) & 7);
+    let padding_bytes = u64::from(header[7] & 7);
+    header[7] = 0;
     let record_bytes = u64::from_le_bytes(header);
     // The preallocated rest of the file begins here.
     if record_bytes == 0 {

@@ -111,23 +111,21 @@ impl<'a> Database<'a> {
         let version = number(meta, 4, 4)?;
         let page_bytes = number(meta, 8, 4)?;
         let pages = number(meta, 40, 8)?;
-        if number(meta, 56, 8)? != fnv1a(&meta[..56]) || page_bytes < PAGE_BYTES_MIN {
-            Err(corrupt("a meta page is invalid"))
-        } else if version != VERSION {
-            Err(io::Error::other(format!(
-                "dkv cannot read version {version} of bbolt's format: use `dkv import`"
-            )))
-        } else if pages > file_bytes / page_bytes {
-            Err(corrupt("the file is truncated"))
-        } else {
-            Ok(Database {
-                file,
-                page_bytes,
-                pages,
-                root: number(meta, 16, 8)?,
-                transaction: number(meta, 48, 8)?,
-            })
+        let checksum = number(meta, 56, 8)?;
+        if checksum != fnv1a(&meta[..56]) || page_bytes < PAGE_BYTES_MIN {
+            return Err(corrupt("a meta page is invalid"));
         }
+        if version != VERSION {
+            let reason = format!("dkv cannot read version {version} of bbolt's format: use `dkv import`");
+            return Err(io::Error::other(reason));
+        }
+        // The number of pages bounds all later reads and allocations, so the file must really have them.
+        if pages > file_bytes / page_bytes {
+            return Err(corrupt("the file is truncated"));
+        }
+        let root = number(meta, 16, 8)?;
+        let transaction = number(meta, 48, 8)?;
+        Ok(Database { file, page_bytes, pages, root, transaction })
     }
 
     /// The size of all pages.
@@ -221,8 +219,12 @@ impl<'a> Database<'a> {
         let count = number(&header, 12, 4)? + 1;
         if number(&header, 0, 8)? != id || count > self.pages - id {
             return Err(corrupt(format_args!("page {id} has an invalid header")));
-        } else if !(id..id + count).all(|id| seen.insert(id)) {
-            return Err(corrupt(format_args!("page {id} is used twice")));
+        }
+        // A damaged branch may point to its own ancestor, and a walk would then never end.
+        for part in id..id + count {
+            if !seen.insert(part) {
+                return Err(corrupt(format_args!("page {id} is used twice")));
+            }
         }
         let mut page = vec![0; usize::try_from(count * self.page_bytes).map_err(corrupt)?];
         self.file.read_at(id * self.page_bytes, &mut page)?;
@@ -242,12 +244,14 @@ fn visit_leaf(page: &[u8], visit: Visitor<'_>) -> io::Result<()> {
     // bbolt writes the keys and values after the elements, without gaps.
     let mut at = PAGE_HEADER_BYTES + elements(page)?.count() * ELEMENT_BYTES;
     for element in elements(page)? {
-        let field = |offset| number(page, element + offset, 4).map(|number| number as usize);
-        if field(4)? != at - element {
+        let key_offset = number(page, element + 4, 4)? as usize;
+        if key_offset != at - element {
             return Err(corrupt("a key is not where its element says"));
         }
-        let key = slice(page, at, field(8)?)?;
-        let value = slice(page, at + key.len(), field(12)?)?;
+        let key_bytes = number(page, element + 8, 4)? as usize;
+        let value_bytes = number(page, element + 12, 4)? as usize;
+        let key = slice(page, at, key_bytes)?;
+        let value = slice(page, at + key_bytes, value_bytes)?;
         at += key.len() + value.len();
         visit(key, value)?;
     }

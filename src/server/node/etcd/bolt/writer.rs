@@ -75,12 +75,17 @@ impl<'a> Writer<'a> {
     /// Names the current bucket, and begins the next one.
     pub(in crate::server::node::etcd) fn end_bucket(&mut self, name: &'static str) -> io::Result<()> {
         let root = self.end_tree()?;
-        self.buckets.insert(name, root);
+        let earlier = self.buckets.insert(name, root);
+        assert!(earlier.is_none(), "a second bucket of one name would hide the first");
         Ok(())
     }
 
     /// Writes the list of buckets and the meta pages. Returns the size of the file.
     pub(in crate::server::node::etcd) fn finish(mut self) -> io::Result<u64> {
+        assert!(
+            self.nodes.iter().all(Vec::is_empty),
+            "the rows of an unnamed bucket would be taken for buckets"
+        );
         for (name, root) in mem::take(&mut self.buckets) {
             let mut value = Vec::new();
             put_numbers(&mut value, &[(root, 8), (0, 8)]);
