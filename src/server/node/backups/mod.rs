@@ -181,7 +181,7 @@ impl Keeper {
     fn finish(&mut self, target: &Target, upload: &Upload) -> io::Result<()> {
         let Upload { name, began, length_bytes, marker } = upload;
         if let Err(error) = target.verify(&name.to_string()) {
-            // Any other error says nothing about the backup.
+            // After any other error the target may still have an intact backup, so that stays for another check.
             if matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::NotFound) {
                 self.unchecked = None;
                 drop(target.remove(&name.to_string()));
@@ -205,23 +205,29 @@ impl Keeper {
 
     /// Removes the expired backups. A failure is reported, but does not call for another backup.
     fn prune(&mut self, target: &Target, latest: &Name) {
-        let pruned = self.series(target).and_then(|series| {
-            if !series.backups.iter().any(|backup| backup.name == *latest) {
-                return Err(io::Error::other("its list lacks the latest backup"));
+        let failure = match self.remove_expired(target, latest) {
+            Ok(()) => None,
+            Err(error) => Some(format!("cannot remove old backups from {}: {error}", self.backups.location)),
+        };
+        self.backups.health.set_failure(failure);
+    }
+
+    fn remove_expired(&mut self, target: &Target, latest: &Name) -> io::Result<()> {
+        let series = self.series(target)?;
+        // The list decides which backups expire. One that lacks a backup which is known to exist cannot be trusted.
+        if !series.backups.iter().any(|backup| backup.name == *latest) {
+            return Err(io::Error::other("its list lacks the latest backup"));
+        }
+        let mut outcome = Ok(());
+        for old in series.expired(latest, self.backups.keep) {
+            match remove_backup(target, old) {
+                Ok(()) => {}
+                // One protected backup must not keep all later ones.
+                Err(error) if error.kind() == ErrorKind::PermissionDenied => outcome = Err(error),
+                Err(error) => return Err(error),
             }
-            let mut outcome = Ok(());
-            for old in series.expired(latest, self.backups.keep) {
-                let unmarked = if old.is_verified() { target.remove(&old.name.marker()) } else { Ok(()) };
-                match unmarked.and_then(|()| target.remove(&old.name.to_string())) {
-                    // One protected backup must not keep all later ones.
-                    Err(error) if error.kind() == ErrorKind::PermissionDenied => outcome = Err(error),
-                    removed => removed?,
-                }
-            }
-            outcome
-        });
-        let failed = |error| format!("cannot remove old backups from {}: {error}", self.backups.location);
-        self.backups.health.set_failure(pruned.err().map(failed));
+        }
+        outcome
     }
 
     /// Lists the backups of this cluster.
@@ -230,6 +236,14 @@ impl Keeper {
         self.listed = target.list(Some(identity.cluster), &self.listed)?;
         Ok(Series::take(&mut self.listed.clone(), identity.cluster, self.backups.health.directories()))
     }
+}
+
+fn remove_backup(target: &Target, backup: &Stored) -> io::Result<()> {
+    // A marker is found only through its backup. One that outlived the backup would stay for ever, so it goes first.
+    if backup.is_verified() {
+        target.remove(&backup.name.marker())?;
+    }
+    target.remove(&backup.name.to_string())
 }
 
 fn stopping() -> io::Error {

@@ -109,21 +109,28 @@ impl Target {
         let mut names = Vec::from_iter(names.filter(|name| cluster.is_none_or(|id| id == name.cluster)));
         names.sort_unstable();
 
-        let describe = |name: &Name| {
-            let known = earlier
-                .binary_search_by_key(name, |it| it.name)
-                .ok()
-                .and_then(|at| earlier[at].marker.clone());
-            let marker = match (files.get(&name.marker()), known) {
-                (None, _) => None,
-                (Some(length), _) if *length <= MARKER_HEAD.len() as u64 => Some(Marker::default()),
-                // A marker changes only by gaining directories.
-                (Some(length), Some(known)) if known.to_bytes().len() as u64 == *length => Some(known),
-                (Some(_), _) => self.read_marker(name)?,
+        threads::try_map(&names, READERS, |name| {
+            let marker = match files.get(&name.marker()) {
+                Some(length_bytes) => self.marker(name, *length_bytes, earlier)?,
+                None => None,
             };
             Ok(Stored { name: *name, length_bytes: files[&name.to_string()], marker })
-        };
-        threads::try_map(&names, READERS, describe)
+        })
+    }
+
+    /// The marker of a backup, which is listed with this length. It is read only if its content is not known.
+    fn marker(&self, name: &Name, length_bytes: u64, earlier: &[Stored]) -> io::Result<Option<Marker>> {
+        if length_bytes <= MARKER_HEAD.len() as u64 {
+            return Ok(Some(Marker::default()));
+        }
+        // A marker changes only by gaining directories, so one of the same length has the same content.
+        if let Ok(at) = earlier.binary_search_by_key(name, |backup| backup.name)
+            && let Some(known) = &earlier[at].marker
+            && known.to_bytes().len() as u64 == length_bytes
+        {
+            return Ok(Some(known.clone()));
+        }
+        self.read_marker(name)
     }
 
     fn read_marker(&self, name: &Name) -> io::Result<Option<Marker>> {
@@ -152,7 +159,7 @@ impl Target {
             target: self,
             name,
             length_bytes,
-            window: RefCell::new((0, first)),
+            window: RefCell::new(Window { start: 0, bytes: first }),
             has_failed: Cell::new(false),
         })
     }
@@ -187,15 +194,24 @@ impl Target {
             Target::Directory(volume) => volume.remove(name),
             Target::S3(store) => store.remove(name),
         };
-        removed.or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })
+        match removed {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+            removed => removed,
+        }
     }
 
     /// Removes the files that killed members have left. In a bucket, a lifecycle rule does this.
     pub(super) fn remove_unfinished(&self, is_own: impl Fn(&Name) -> bool) -> io::Result<()> {
         let Target::Directory(volume) = self else { return Ok(()) };
-        let backup = |name: &str| Name::parse(name.strip_suffix(UNFINISHED)?.trim_end_matches(VERIFIED));
-        let is_left = |name: &str| backup(name).is_some_and(|name| is_own(&name));
-        volume.list()?.iter().filter(|(name, _)| is_left(name)).try_for_each(|(name, _)| self.remove(name))
+        for (file, _) in volume.list()? {
+            let Some(finished) = file.strip_suffix(UNFINISHED) else { continue };
+            let Some(backup) = Name::parse(finished.trim_end_matches(VERIFIED)) else { continue };
+            // Another cluster may share the directory, and may be writing its file now.
+            if is_own(&backup) {
+                self.remove(&file)?;
+            }
+        }
+        Ok(())
     }
 }
 
@@ -204,9 +220,20 @@ pub(crate) struct Object<'a> {
     target: &'a Target,
     name: &'a str,
     length_bytes: u64,
-    /// The latest read and its offset.
-    window: RefCell<(u64, Bytes)>,
+    window: RefCell<Window>,
     has_failed: Cell<bool>,
+}
+
+/// The latest read of a file, and its offset.
+struct Window {
+    start: u64,
+    bytes: Bytes,
+}
+
+impl Window {
+    fn contains(&self, offset: u64) -> bool {
+        (self.start..self.start + self.bytes.len() as u64).contains(&offset)
+    }
 }
 
 impl DiskFile for Object<'_> {
@@ -215,13 +242,15 @@ impl DiskFile for Object<'_> {
     }
 
     fn read_at(&self, mut offset: u64, mut bytes: &mut [u8]) -> io::Result<()> {
-        let (start, window) = &mut *self.window.borrow_mut();
+        let mut window = self.window.borrow_mut();
         while !bytes.is_empty() {
-            if offset < self.length_bytes && !(*start..*start + window.len() as u64).contains(&offset) {
-                *window = self.target.read(self.name, offset).inspect_err(|_| self.has_failed.set(true))?.0;
-                *start = offset;
+            if offset < self.length_bytes && !window.contains(offset) {
+                let fetched = self.target.read(self.name, offset);
+                let (fetched, _) = fetched.inspect_err(|_| self.has_failed.set(true))?;
+                *window = Window { start: offset, bytes: fetched };
             }
-            let available = window.get(offset.saturating_sub(*start) as usize..).unwrap_or_default();
+            let skipped = offset.saturating_sub(window.start) as usize;
+            let available = window.bytes.get(skipped..).unwrap_or_default();
             let count = available.len().min(bytes.len());
             if count == 0 {
                 return Err(ErrorKind::UnexpectedEof.into());

@@ -113,7 +113,8 @@ impl Volume {
         let device = self.call("", |directory| {
             // The parent must exist: if it is missing, a volume may not be mounted.
             if !directory.exists() {
-                create_directory_for_owner(directory).and_then(|()| sync_parent(directory))?;
+                create_directory_for_owner(directory)?;
+                sync_parent(directory)?;
             }
             Ok(directory.metadata()?.dev())
         });
@@ -134,10 +135,12 @@ impl Volume {
         };
         let finished = self.path.join(name);
         self.call(&unfinished, move |path| {
-            let renamed =
-                written.and_then(|()| writer.file.sync_all()).and_then(|()| fs::rename(path, &finished));
-            renamed.inspect_err(|_| drop(fs::remove_file(path)))?;
-            sync_parent(&finished).map(|()| writer.length_bytes)
+            if let Err(error) = written.and_then(|()| writer.publish(path, &finished)) {
+                drop(fs::remove_file(path));
+                return Err(error);
+            }
+            sync_parent(&finished)?;
+            Ok(writer.length_bytes)
         })
     }
 }
@@ -168,13 +171,18 @@ impl Writer {
         }
         self.file.write_all(chunk)?;
         self.length_bytes += chunk.len() as u64;
-        if self.length_bytes - self.synced_bytes
-            >= if self.is_shared { SHARED_SYNC_BYTES } else { SYNC_BYTES }
-        {
+        let unsynced_bytes_max = if self.is_shared { SHARED_SYNC_BYTES } else { SYNC_BYTES };
+        if self.length_bytes - self.synced_bytes >= unsynced_bytes_max {
             self.synced_bytes = self.length_bytes;
             self.file.sync_data()?;
         }
         Ok(())
+    }
+
+    /// Gives the file its final name. That name promises a complete backup, so the content becomes durable first.
+    fn publish(&self, path: &Path, finished: &Path) -> io::Result<()> {
+        self.file.sync_all()?;
+        fs::rename(path, finished)
     }
 }
 
@@ -185,7 +193,7 @@ fn files(directory: &Path) -> io::Result<Vec<(String, u64)>> {
     };
     let mut files = Vec::new();
     for entry in entries {
-        // No backup has such a name.
+        // The name of a backup is ASCII, so a name that is not UTF-8 belongs to another file.
         let Ok(name) = entry.file_name().into_string() else { continue };
         match entry.metadata() {
             // Another member has removed or renamed the file since the listing.

@@ -2,7 +2,7 @@
 
 use std::env;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use async_trait::async_trait;
@@ -13,10 +13,14 @@ use crate::server::tls::text::{self, bare};
 
 /// The first of these variables that has a value.
 pub(super) fn variable(names: &[&str]) -> Option<String> {
-    names
-        .iter()
-        .filter_map(|name| Some(bare(&env::var(name).ok()?).to_owned()))
-        .find(|value| !value.is_empty())
+    for name in names {
+        let Ok(text) = env::var(name) else { continue };
+        let value = bare(&text);
+        if !value.is_empty() {
+            return Some(value.to_owned());
+        }
+    }
+    None
 }
 
 /// The latest keys. They are read again for each request, because an agent may renew them during a long upload.
@@ -46,7 +50,8 @@ impl CredentialProvider for Keys {
 /// Reads the keys, and checks that they can go into a header.
 fn load() -> io::Result<AwsCredential> {
     let keys = find()?;
-    if keys.token.iter().chain([&keys.key_id]).any(|text| !text.bytes().all(|byte| byte.is_ascii_graphic())) {
+    let token = keys.token.as_deref().unwrap_or_default();
+    if !token.bytes().chain(keys.key_id.bytes()).all(|byte| byte.is_ascii_graphic()) {
         return Err(io::Error::other(
             "the access key id or the session token for S3 has a space or a special character",
         ));
@@ -65,19 +70,24 @@ fn find() -> io::Result<AwsCredential> {
     if let Some(credentials) = of(|name| variable(&[&name.to_uppercase()])) {
         return Ok(credentials);
     }
-    let default = || env::home_dir().unwrap_or_default().join(".aws/credentials");
-    let path = variable(&["AWS_SHARED_CREDENTIALS_FILE"]).map_or_else(default, PathBuf::from);
+    let path = match variable(&["AWS_SHARED_CREDENTIALS_FILE"]) {
+        Some(path) => PathBuf::from(path),
+        None => env::home_dir().unwrap_or_default().join(".aws/credentials"),
+    };
     let profile = variable(&["AWS_PROFILE"]).unwrap_or_else(|| "default".to_owned());
-    let found = text::read(&path).and_then(|text| {
-        of(|name| setting(&text, &profile, name).map(str::to_owned)).ok_or_else(|| {
-            io::Error::other(format!("[{profile}] lacks aws_access_key_id or aws_secret_access_key"))
-        })
-    });
-    found.map_err(|error| {
+    read_profile(&path, &profile).map_err(|error| {
         io::Error::other(format!(
             "no credentials for S3: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or provide {} ({error})",
             path.display()
         ))
+    })
+}
+
+fn read_profile(path: &Path, profile: &str) -> io::Result<AwsCredential> {
+    let text = text::read(path)?;
+    let found = of(|name| setting(&text, profile, name).map(str::to_owned));
+    found.ok_or_else(|| {
+        io::Error::other(format!("[{profile}] lacks aws_access_key_id or aws_secret_access_key"))
     })
 }
 

@@ -66,22 +66,23 @@ impl Store {
     /// The names and lengths of the objects right below the prefix, as far as `is_wanted` accepts them.
     pub(super) fn list(&self, is_wanted: fn(&str) -> bool) -> io::Result<Vec<(String, u64)>> {
         let mut objects = Vec::new();
-        let mut token = None;
+        let mut token: Option<String> = None;
         let mut count = 0;
         while count <= LISTED_MAX {
             let PaginatedListResult { result, page_token } = self.page(self.client()?, token.as_deref())?;
             count += result.objects.len().max(1);
-            objects.extend(result.objects.iter().filter_map(|object| {
-                let name = object.location.as_ref().strip_prefix(&self.prefix)?;
-                is_wanted(name).then(|| (name.to_owned(), object.size))
-            }));
-            match page_token.filter(|next| !next.is_empty()) {
-                None => return Ok(objects),
-                next if next == token => {
-                    return Err(io::Error::other("the store repeats a page of its list"));
+            for object in &result.objects {
+                if let Some(name) = object.location.as_ref().strip_prefix(&self.prefix)
+                    && is_wanted(name)
+                {
+                    objects.push((name.to_owned(), object.size));
                 }
-                next => token = next,
             }
+            let Some(next) = page_token.filter(|next| !next.is_empty()) else { return Ok(objects) };
+            if token.as_ref() == Some(&next) {
+                return Err(io::Error::other("the store repeats a page of its list"));
+            }
+            token = Some(next);
         }
         Err(io::Error::other(format!("the prefix has over {LISTED_MAX} objects: give the backups their own")))
     }
@@ -200,17 +201,30 @@ impl Store {
     }
 
     fn client(&self) -> io::Result<AmazonS3Builder> {
-        let at = |url: &String| self.settings.builder.clone().with_endpoint(url);
-        let url = match (self.url.get(), &self.settings.urls[..]) {
-            (Some(url), _) | (None, [url]) => url,
-            // A store that finds the bucket in the host name takes the path for the key of an object.
-            (None, [in_path, in_host]) => match self.page(at(in_path), None) {
-                Err(error) if refusal(&error).is_some_and(|it| it.code == "NoSuchKey") => in_host,
-                listed => listed.map(|_| in_path)?,
-            },
-            (None, _) => unreachable!("a bucket has one or two URLs"),
+        if let Some(url) = self.url.get() {
+            return Ok(self.client_at(url));
+        }
+        let url = self.find_url()?;
+        Ok(self.client_at(self.url.get_or_init(|| url.to_owned())))
+    }
+
+    fn client_at(&self, url: &str) -> AmazonS3Builder {
+        self.settings.builder.clone().with_endpoint(url)
+    }
+
+    /// The bucket's URL. If the settings allow two, a request to the store decides.
+    fn find_url(&self) -> io::Result<&str> {
+        let (in_path, in_host) = match &self.settings.urls[..] {
+            [url] => return Ok(url),
+            [in_path, in_host] => (in_path, in_host),
+            _ => unreachable!("a bucket has one or two URLs"),
         };
-        Ok(at(self.url.get_or_init(|| url.clone())))
+        match self.page(self.client_at(in_path), None) {
+            Ok(_) => Ok(in_path),
+            // A store that finds the bucket in the host name takes the path for the key of an object.
+            Err(error) if refusal(&error).is_some_and(|refusal| refusal.code == "NoSuchKey") => Ok(in_host),
+            Err(error) => Err(error),
+        }
     }
 
     /// Makes a request. One that was refused is repeated if the credentials have been renewed meanwhile.
