@@ -94,7 +94,7 @@ impl From<ExitCode> for CommandError {
 fn recover(arguments: &Arguments) -> Result<(), CommandError> {
     let Arguments { directory: path, name, initial_cluster_token, bump, yes, .. } = arguments;
     initial_cluster::check_name(name)?;
-    // None is made where there is none, and nothing in one that is somebody else's.
+    // Locking creates a missing directory and a lock file. A wrong path must get neither, so these checks come first.
     let found = Directory::look_at(path).map_err(CommandError::NoDirectory)?;
     if let Some(name) = foreign_file(&found)? {
         return Err(CommandError::ForeignFile(name));

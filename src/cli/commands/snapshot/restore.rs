@@ -107,12 +107,18 @@ fn note_on_limits(head: &impl Tables, is_sharded: bool) -> Result<String, Engine
 /// token, but with different stores, must not accept each other.
 fn beginning_with(identity: Identity, file: &SnapshotFile, store: &Summary, arguments: &Restore) -> Identity {
     let position = store.head.position();
-    let words = [identity.cluster, position.applied.index.0, position.revision.0, store.hash.into()];
-    let checksum = if let SnapshotFile::Etcd { checksum, .. } = *file { Some(checksum.into()) } else { None };
-    // The first word tells a revision from a number of shards and from a checksum.
-    let revision = arguments.revision.into_iter().flat_map(|revision| [u64::MAX, revision]);
-    let words = words.into_iter().chain(arguments.shards.map(u64::from)).chain(checksum).chain(revision);
-    let digest = Sha256::digest(Vec::from_iter(words.flat_map(u64::to_be_bytes)));
+    let mut words = vec![identity.cluster, position.applied.index.0, position.revision.0, store.hash.into()];
+    if let Some(shards) = arguments.shards {
+        words.push(shards.into());
+    }
+    if let SnapshotFile::Etcd { checksum, .. } = *file {
+        words.push(checksum.into());
+    }
+    if let Some(revision) = arguments.revision {
+        // No number of shards and no checksum equals the first word, so a revision cannot be taken for either.
+        words.extend([u64::MAX, revision]);
+    }
+    let digest = Sha256::digest(Vec::from_iter(words.into_iter().flat_map(u64::to_be_bytes)));
     Identity { cluster: u64::from_be_bytes(std::array::from_fn(|at| digest[at])).max(1), ..identity }
 }
 
@@ -129,7 +135,7 @@ pub(super) fn restore(arguments: &Restore) -> Result<String, SnapshotError> {
     let layout = shards.map(|groups| Layout::new(groups, &ids)).transpose()?;
     let directory = data_dir.clone().unwrap_or_else(|| format!("{name}.dkv").into());
 
-    // Before the verification, which may take minutes.
+    // The verification may take minutes, so a directory that is in use is refused before it.
     if missing_directories(&directory).is_empty() {
         require_empty(&Directory::look_at(&directory).map_err(io_error(&directory))?, &directory)?;
     }
@@ -266,30 +272,50 @@ fn create_member(
     token: &str,
     content: impl FnOnce(Put<'_>) -> io::Result<()>,
 ) -> Result<(), SnapshotError> {
-    let failed = io_error(path);
-    let lock = path.join(LOCK);
     let new_directories = missing_directories(path);
-    let is_lock_new = !lock.exists();
-    let created = Directory::take(path).map_err(failed).and_then(|disk| {
-        // Another process may have used the directory before this one locked it.
-        require_empty(&disk, path)?;
-        let created = finish(&disk).and_then(|()| create_member_with(&disk, member, content));
-        // The token cannot be told from the id of a restored cluster.
-        created.and_then(|()| Tokens::default().with(Some(token)).write(&disk)).map_err(|error| {
-            // The `member` file keeps a member from starting while some groups are left.
-            match fs::remove_dir_all(path.join(GROUPS)) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => {}
-                _ => drop(remove_member_files(&disk)),
-            }
-            if is_lock_new {
-                drop(fs::remove_file(&lock));
-            }
-            failed(error)
-        })
-    });
+    let created = lock_and_fill(path, member, token, content);
     if created.is_err() {
-        // This removes only empty directories.
-        new_directories.into_iter().for_each(|directory| drop(fs::remove_dir(directory)));
+        // Another process may have put files there. `remove_dir` removes only an empty directory, so those stay.
+        for directory in new_directories {
+            drop(fs::remove_dir(directory));
+        }
     }
     created
+}
+
+/// Locks the directory and writes the member's files. After a failure, removes those files.
+fn lock_and_fill(
+    path: &Path,
+    member: &NewMember<'_>,
+    token: &str,
+    content: impl FnOnce(Put<'_>) -> io::Result<()>,
+) -> Result<(), SnapshotError> {
+    let lock = path.join(LOCK);
+    let is_lock_new = !lock.exists();
+    let disk = Directory::take(path).map_err(io_error(path))?;
+    // Another process may have used the directory before this one locked it.
+    require_empty(&disk, path)?;
+    let Err(error) = write_files(&disk, member, token, content) else { return Ok(()) };
+
+    // The `member` file keeps a member from starting while some groups are left.
+    match fs::remove_dir_all(path.join(GROUPS)) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {}
+        _ => drop(remove_member_files(&disk)),
+    }
+    if is_lock_new {
+        drop(fs::remove_file(&lock));
+    }
+    Err(io_error(path)(error))
+}
+
+fn write_files(
+    disk: &Directory,
+    member: &NewMember<'_>,
+    token: &str,
+    content: impl FnOnce(Put<'_>) -> io::Result<()>,
+) -> io::Result<()> {
+    finish(disk)?;
+    create_member_with(disk, member, content)?;
+    // The id of a restored cluster also depends on the store and does not show the token, so the token is recorded.
+    Tokens::default().with(Some(token)).write(disk)
 }
