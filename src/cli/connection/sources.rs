@@ -1,6 +1,7 @@
 //! Decides which cluster a command uses, and which credentials belong to that cluster.
 //!
 //! The variables describe one cluster, and each context describes one. Only flags combine the settings of two.
+//! `DKV_PASSWORD` by itself describes no cluster, so it goes to the one that a flag names.
 
 use std::ffi::{OsStr, OsString};
 use std::{env, io};
@@ -96,9 +97,11 @@ fn argument(flag: &str, value: &OsStr) -> OsString {
 struct Sources {
     context: Option<(String, Context)>,
     uses_variables: bool,
+    /// Whether `DKV_PASSWORD` applies, even if the other variables do not.
+    uses_password: bool,
 }
 
-const VARIABLES: Sources = Sources { context: None, uses_variables: true };
+const VARIABLES: Sources = Sources { context: None, uses_variables: true, uses_password: true };
 
 /// Finds the values of the connection flags that were not typed.
 pub(super) fn resolve(given: &Given<'_>, misspelt: &[Misspelt]) -> Result<Additions, SourceError> {
@@ -135,6 +138,17 @@ pub(super) fn resolve(given: &Given<'_>, misspelt: &[Misspelt]) -> Result<Additi
     Ok(additions)
 }
 
+/// Whether a context that `DKV_CONTEXT` does not name gets `DKV_PASSWORD`.
+fn takes_lone_password(given: &Given<'_>, context: &Context) -> bool {
+    // `dkv context use` in another shell changes the current context, and the password must not follow it.
+    let is_typed = given.has("context");
+    let has_user = given.has("user") || context.contains_key("user");
+    // Beside one of these variables, the password is for the cluster or the user that it names.
+    let has_other_owner =
+        ["context", "endpoints", "user"].iter().any(|flag| variables::value(flag).is_some());
+    is_typed && has_user && !has_other_owner
+}
+
 impl Sources {
     fn choose(given: &Given<'_>) -> Result<Sources, SourceError> {
         let exported = variables::value("context");
@@ -142,7 +156,8 @@ impl Sources {
         let name = match (given.value("context"), exported.as_deref()) {
             (Some(name), _) => Some(name),
             _ if given.has("endpoints") => {
-                return Ok(Sources { context: None, uses_variables: exported.is_none() });
+                let uses_variables = exported.is_none();
+                return Ok(Sources { context: None, uses_variables, uses_password: uses_variables });
             }
             (_, Some(_)) if has_endpoints => return Err(SourceError::TwoClusters),
             (_, None) if has_endpoints => return Ok(VARIABLES),
@@ -162,18 +177,28 @@ impl Sources {
         };
         let context = contexts.get(&name)?.clone();
         let uses_variables = !has_endpoints && exported.is_some_and(|exported| exported == *name);
-        Ok(Sources { context: Some((name, context)), uses_variables })
+        let uses_password = uses_variables || takes_lone_password(given, &context);
+        Ok(Sources { context: Some((name, context)), uses_variables, uses_password })
+    }
+
+    fn uses_variable(&self, flag: &str) -> bool {
+        match flag {
+            "password" => self.uses_password,
+            // A time limit belongs to no cluster.
+            "command-timeout" => true,
+            _ => self.uses_variables,
+        }
     }
 
     fn warn_of_unused_variables(&self) {
         let credentials = ["cacert", "cert", "key", "user", "password"].into_iter();
-        let unused =
-            Vec::from_iter(credentials.filter(|flag| variables::value(flag).is_some()).map(variable));
-        if self.uses_variables || unused.is_empty() {
+        let set = credentials.filter(|flag| variables::value(flag).is_some());
+        let unused = Vec::from_iter(set.filter(|flag| !self.uses_variable(flag)).map(variable));
+        if unused.is_empty() {
             return;
         }
         let reason = match &self.context {
-            Some((name, _)) => format!("context {name} takes variables only with DKV_CONTEXT={name}"),
+            Some((name, _)) => format!("to use variables with context {name}, set DKV_CONTEXT={name}"),
             None => "the command does not use the cluster of DKV_CONTEXT".to_owned(),
         };
         warn(&format_args!("ignoring {}: {reason}", unused.join(", ")));
@@ -187,9 +212,7 @@ impl Sources {
 
     fn add(&self, given: &Given<'_>, flags: &[&str], additions: &mut Additions) {
         for &flag in flags.iter().filter(|flag| !given.has(flag)) {
-            // A time limit belongs to no cluster.
-            let exported =
-                variables::value(flag).filter(|_| self.uses_variables || flag == "command-timeout");
+            let exported = variables::value(flag).filter(|_| self.uses_variable(flag));
             if let Some((value, origin)) =
                 exported.map(|it| (it, variable(flag))).or_else(|| self.saved(flag))
             {
@@ -202,7 +225,7 @@ impl Sources {
     fn add_login(&self, given: &Given<'_>, prefix: &str, additions: &mut Additions) {
         let find = |flag: &str| {
             let exported =
-                env::var_os(variable(flag)).filter(|value| self.uses_variables && !value.is_empty());
+                env::var_os(variable(flag)).filter(|value| self.uses_variable(flag) && !value.is_empty());
             given.value(flag).map(OsStr::to_owned).or(exported)
         };
         let user_flag = format!("{prefix}user");
@@ -218,7 +241,7 @@ impl Sources {
             return;
         }
         let remedy = match &self.context {
-            _ if self.uses_variables => format!("set {}, or pass --{flag}", variable(&flag)),
+            _ if self.uses_password => format!("set {}, or pass --{flag}", variable(&flag)),
             Some((name, _)) => {
                 format!("set DKV_PASSWORD together with DKV_CONTEXT={name}, or pass --password")
             }
