@@ -7,8 +7,9 @@ use humantime::format_duration;
 use serde::Serialize;
 
 use super::output::escape;
-use crate::server::proto::StatusResponse;
+use super::output::member_table::label;
 use crate::server::proto::dkv::Problems;
+use crate::server::proto::{Member, StatusResponse};
 
 #[derive(Serialize)]
 pub(crate) struct BackupReport {
@@ -20,13 +21,16 @@ pub(crate) struct BackupReport {
     problem: Option<String>,
     /// The hexadecimal ids of the members that take no backups when they lead.
     pub(crate) members_without_target: Vec<String>,
+    /// The same members with their names.
+    #[serde(skip)]
+    pub(crate) labels_without_target: Vec<String>,
     #[serde(skip)]
     pub(crate) is_leader_without_target: bool,
 }
 
 impl BackupReport {
-    /// Returns `None` if none of these members has a target.
-    pub(crate) fn of(members: &[(&StatusResponse, &Problems)]) -> Option<BackupReport> {
+    /// Returns `None` if none of these members has a target. `known` has their names.
+    pub(crate) fn of(members: &[(&StatusResponse, &Problems)], known: &[Member]) -> Option<BackupReport> {
         let id = |status: &StatusResponse| status.header.as_ref().map_or(0, |header| header.member_id);
         let scheduled = Vec::from_iter(members.iter().filter_map(|(_, problems)| problems.backups.as_ref()));
         // Releases up to 0.1.2 report neither their version nor their target.
@@ -37,15 +41,17 @@ impl BackupReport {
             failures: scheduled.iter().map(|backups| backups.failures).sum(),
             problem: members.iter().find_map(|(_, problems)| problems.backup_failure.clone()),
             members_without_target: without.clone().map(|(status, _)| format!("{:x}", id(status))).collect(),
+            labels_without_target: without.clone().map(|(status, _)| label(known, id(status))).collect(),
             is_leader_without_target: without.any(|(status, _)| status.leader == id(status)),
         })
     }
 
     /// One indented line for each thing that is wrong.
     pub(crate) fn problem_lines(&self) -> String {
-        let without = self.members_without_target.iter();
-        let without = without
-            .map(|id| format!("member {id} has no --backup-to, so it takes no backups while it leads"));
+        let without = self.labels_without_target.iter();
+        let without = without.map(|member| {
+            format!("member {member} has no --backup-to, so it takes no backups while it leads")
+        });
         self.problem
             .iter()
             .cloned()

@@ -37,6 +37,11 @@ pub(super) async fn list(given: &Endpoints, linearizable: bool) -> Result<Member
     submit(given, method::cluster::MEMBER_LIST, MemberListRequest { linearizable }).await
 }
 
+/// The members, for their names in a message. The list is empty if it is refused, and the message then has ids.
+pub(super) async fn known_members(given: &Endpoints) -> Vec<Member> {
+    list(given, false).await.map(|list| list.members).unwrap_or_default()
+}
+
 /// The members that have an address of their own. Each other one is named in a warning.
 pub(super) async fn members(given: &Endpoints) -> Result<Vec<Reached>, ClientError> {
     let reach = |Target { member, address, obstacle }| {

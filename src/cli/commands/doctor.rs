@@ -42,8 +42,8 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
 fn to_text(diagnosis: &Diagnosis) -> String {
     let Diagnosis { findings, directories, furthest, levels, engines, shards, backups } = diagnosis;
     let mut text = String::new();
-    for Finding { place, problem, reason, remedy } in findings {
-        let [place, reason, remedy] = [place, reason, remedy].map(escape::line);
+    for Finding { label, problem, reason, remedy, .. } in findings {
+        let [place, reason, remedy] = [label, reason, remedy].map(escape::line);
         let harmless = match problem {
             _ if problem.is_warning() => " (warning)",
             _ if problem.is_harmless() => " (harmless)",

@@ -109,12 +109,7 @@ async fn check(endpoint: &Endpoints) -> Result<Duration, String> {
     let took = started.elapsed();
     let alarms =
         maintenance::list(endpoint).await.map_err(|error| format!("cannot list the alarms: {error}"))?;
-    match alarms.first() {
-        Some(found) => Err(format!(
-            "member {:x} has the alarm {}",
-            found.member_id,
-            maintenance::alarm_name(found.alarm)
-        )),
-        None => Ok(took),
-    }
+    let Some(found) = alarms.first() else { return Ok(took) };
+    let member = member_table::label(&cluster::known_members(endpoint).await, found.member_id);
+    Err(format!("member {member} has the alarm {}", maintenance::alarm_name(found.alarm)))
 }

@@ -7,6 +7,7 @@ use serde::Serialize;
 use tokio::time::{Instant, interval_at, sleep};
 
 use crate::cli::cluster;
+use crate::cli::output::member_table::label;
 use crate::cli::output::{FAILED, fail, print, warn};
 use crate::cli::request::{RequestOptions, block_on, run};
 use crate::server::client::{ClientError, Endpoints, Reachable, call, command_timeout, submit};
@@ -62,16 +63,17 @@ enum DisarmError {
     #[error(transparent)]
     Client(#[from] ClientError),
     #[error(
-        "member {0:x} still has an alarm. NOSPACE ends by itself when there is space: see `dkv du` and `dkv doctor`"
+        "member {0} still has an alarm. NOSPACE ends by itself when there is space: see `dkv du` and `dkv doctor`"
     )]
-    Remains(u64),
+    Remains(String),
 }
 
 pub(super) fn alarm(Alarm { command }: &Alarm) -> ExitCode {
     match command {
-        AlarmCommand::List(options) => {
-            run(async { list(&options.endpoints).await.map(|alarms| render(&alarms, options)) })
-        }
+        AlarmCommand::List(options) => run(async {
+            let alarms = list(&options.endpoints).await?;
+            Ok::<_, ClientError>(render(&alarms, options).await)
+        }),
         AlarmCommand::Disarm(options) => run(disarm(options)),
     }
 }
@@ -92,8 +94,11 @@ async fn disarm(options: &RequestOptions) -> Result<Vec<u8>, DisarmError> {
         submit::<_, AlarmResponse>(members, method::maintenance::ALARM, request).await?;
     }
     match list(members).await?.first() {
-        Some(remaining) => Err(DisarmError::Remains(remaining.member_id)),
-        None => Ok(render(&before, options)),
+        Some(remaining) => {
+            let known = cluster::known_members(members).await;
+            Err(DisarmError::Remains(label(&known, remaining.member_id)))
+        }
+        None => Ok(render(&before, options).await),
     }
 }
 
@@ -105,14 +110,16 @@ pub(super) fn alarm_name(alarm: i32) -> &'static str {
     }
 }
 
-fn render(alarms: &[AlarmMember], options: &RequestOptions) -> Vec<u8> {
-    let alarms =
-        Vec::from_iter(alarms.iter().map(|found| AlarmJson {
-            member: format!("{:x}", found.member_id),
-            alarm: alarm_name(found.alarm),
-        }));
-    let lines = Vec::from_iter(alarms.iter().map(|it| format!("member {}: {}\n", it.member, it.alarm)));
-    options.output(&AlarmsJson { alarms }, lines.concat())
+async fn render(alarms: &[AlarmMember], options: &RequestOptions) -> Vec<u8> {
+    let members = cluster::known_members(&options.endpoints).await;
+    let mut json = AlarmsJson { alarms: Vec::new() };
+    let mut lines = Vec::new();
+    for found in alarms {
+        let alarm = alarm_name(found.alarm);
+        json.alarms.push(AlarmJson { member: format!("{:x}", found.member_id), alarm });
+        lines.push(format!("member {}: {alarm}\n", label(&members, found.member_id)));
+    }
+    options.output(&json, lines.concat())
 }
 
 /// Defragments one member after the other, and goes on after a failure.

@@ -18,6 +18,7 @@ use crate::cli::request::{RequestOptions, leader_id, run};
 use crate::cli::shards::list;
 use crate::server::client::{ClientError, Endpoints, submit};
 use crate::server::proto::dkv::{BackupStatus, ClusterReport, GeoStatus, LinkStatus, Problems, ReplicaState};
+use crate::server::proto::sentences::read_refusal;
 use crate::server::proto::{Member, StatusRequest, StatusResponse, method};
 
 #[derive(clap::Args, Debug)]
@@ -97,6 +98,20 @@ impl Answer {
     }
 }
 
+fn known_members(answers: &[Answer]) -> Vec<Member> {
+    answers.iter().filter_map(|answer| answer.member.clone()).collect()
+}
+
+/// What the table shows for an error in a status response. The response has ids, because older releases parse it.
+fn problem(error: &str, members: &[Member]) -> String {
+    match read_refusal(error) {
+        Some((id, reason)) => {
+            format!("member {} may not take part: {reason}", member_table::label(members, id))
+        }
+        None => error.rsplit(" alarm:").next().unwrap_or(error).to_owned(),
+    }
+}
+
 /// How far back the history goes and, for a whole cluster, how its backups are doing.
 fn recovery_lines(answers: &[Answer], is_whole_cluster: bool) -> String {
     let members =
@@ -105,7 +120,7 @@ fn recovery_lines(answers: &[Answer], is_whole_cluster: bool) -> String {
     let oldest = members.iter().filter_map(|(_, problems)| problems.oldest_revision).max();
     let mut lines = String::from_iter(oldest.map(|oldest| format!("History: back to revision {oldest}.\n")));
     // A follower does not know of the leader's backups.
-    if is_whole_cluster && let Some(report) = BackupReport::of(&members) {
+    if is_whole_cluster && let Some(report) = BackupReport::of(&members, &known_members(answers)) {
         lines += &format!("{report}{}", report.problem_lines());
     }
     lines
@@ -156,7 +171,8 @@ fn row(answer: &Answer, all: &[Answer], is_whole_cluster: bool) -> Row {
     row.insert(Column::Revision, header.revision.to_string());
     if is_whole_cluster {
         let bytes = |count: i64| size(count.unsigned_abs());
-        let problems = status.errors.iter().map(|it| it.rsplit(" alarm:").next().unwrap_or(it));
+        let members = known_members(all);
+        let problems = status.errors.iter().map(|error| problem(error, &members));
         row.insert(Column::Size, bytes(status.db_size));
         row.insert(Column::Used, bytes(status.db_size_in_use));
         row.insert(Column::Quota, quota(status).map(bytes).unwrap_or_default());
@@ -326,5 +342,15 @@ mod tests {
         assert!(refused(Status::unavailable("no leader")).is_err());
         assert!(matches!(refused(Status::unimplemented("")), Ok(None)));
         assert!(matches!(refused(Status::permission_denied("")), Ok(None)));
+    }
+
+    #[test]
+    fn a_problem_has_the_name_of_its_member() {
+        let members = [Member { id: 26, name: "b".to_owned(), ..Member::default() }];
+        assert_eq!(
+            problem("member 1a may not take part: why", &members),
+            "member b (1a) may not take part: why"
+        );
+        assert_eq!(problem("memberID:26 alarm:NOSPACE", &members), "NOSPACE");
     }
 }

@@ -5,15 +5,18 @@ use std::fmt;
 use serde::Serialize;
 
 use super::{Finding, Problem};
+use crate::cli::output::member_table::label;
 use crate::server::node::EngineKind;
 use crate::server::node::quota::QuotaUsage;
-use crate::server::proto::StatusResponse;
 use crate::server::proto::dkv::Problems;
+use crate::server::proto::{Member, StatusResponse};
 
 /// The engine of a member that has answered.
 #[derive(Serialize)]
 pub(crate) struct MemberEngine {
     id: String,
+    #[serde(skip)]
+    label: String,
     engine: String,
     used_bytes: u64,
     /// `None` in memory.
@@ -36,12 +39,14 @@ pub(crate) struct MemberEngine {
 }
 
 impl MemberEngine {
-    pub(super) fn of(status: &StatusResponse, problems: &Problems) -> MemberEngine {
+    pub(super) fn of(status: &StatusResponse, problems: &Problems, members: &[Member]) -> MemberEngine {
+        let id = status.header.as_ref().map_or(0, |header| header.member_id);
         let memory = EngineKind::Memory.to_string();
         let engine = problems.engine.clone().unwrap_or_else(|| memory.clone());
         let has_quota = (1..i64::MAX).contains(&status.db_size_quota);
         MemberEngine {
-            id: format!("{:x}", status.header.as_ref().map_or(0, |header| header.member_id)),
+            id: format!("{id:x}"),
+            label: label(members, id),
             used_bytes: problems
                 .used_bytes
                 .filter(|_| engine == memory)
@@ -66,7 +71,7 @@ impl MemberEngine {
 
     /// The line that says how the member divides its memory.
     pub(crate) fn memory_plan(&self) -> Option<String> {
-        Some(format!("member {}: memory plan: {}", self.id, self.memory_plan.as_ref()?))
+        Some(format!("member {}: memory plan: {}", self.label, self.memory_plan.as_ref()?))
     }
 
     /// The finding if the store is full or nearly full.
@@ -104,13 +109,13 @@ impl MemberEngine {
 impl fmt::Display for MemberEngine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.is_sharded {
-            return write!(f, "member {}: engine {}", self.id, self.engine);
+            return write!(f, "member {}: engine {}", self.label, self.engine);
         }
         let mebibytes = |bytes: u64| bytes as f64 / f64::from(1 << 20);
         write!(
             f,
             "member {}: engine {}, {:.1} MiB of data",
-            self.id,
+            self.label,
             self.engine,
             mebibytes(self.used_bytes)
         )?;
@@ -140,7 +145,7 @@ mod tests {
             let is_store_full = db_size_in_use >= db_size_quota;
             let problems =
                 Problems { engine: engine.map(str::to_owned), is_store_full, ..Problems::default() };
-            MemberEngine::of(&status, &problems).check_quota("a").map(|finding| finding.problem)
+            MemberEngine::of(&status, &problems, &[]).check_quota("a").map(|finding| finding.problem)
         };
         assert_eq!(check(Some("memory"), 89, 100), None);
         assert_eq!(check(Some("memory"), 90, 100), Some(Problem::NearlyFullStore));

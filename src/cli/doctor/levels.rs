@@ -4,6 +4,7 @@ use std::fmt;
 
 use serde::Serialize;
 
+use crate::cli::output::member_table::label;
 use crate::core::machine::Level;
 use crate::server::proto::Member;
 use crate::server::proto::dkv::Levels;
@@ -19,6 +20,8 @@ pub(crate) struct LevelReport {
 struct MemberLevel {
     id: String,
     name: String,
+    #[serde(skip)]
+    label: String,
     /// The highest level that the member agrees to, if that is known.
     highest: Option<u32>,
     /// Why the member keeps the cluster at its level.
@@ -52,7 +55,13 @@ impl LevelReport {
                 }
             };
             let obstacle = obstacle.filter(|_| cluster < latest);
-            MemberLevel { id: format!("{:x}", member.id), name: member.name.clone(), highest, obstacle }
+            MemberLevel {
+                id: format!("{:x}", member.id),
+                name: member.name.clone(),
+                label: label(members, member.id),
+                highest,
+                obstacle,
+            }
         };
         LevelReport { cluster, members: members.iter().map(member).collect() }
     }
@@ -61,9 +70,9 @@ impl LevelReport {
 impl fmt::Display for LevelReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "The cluster is at feature level {}.", self.cluster)?;
-        for MemberLevel { id, name, highest, obstacle } in &self.members {
+        for MemberLevel { label, highest, obstacle, .. } in &self.members {
             let highest = highest.map_or("unknown".to_owned(), |level| level.to_string());
-            write!(f, "  member {id} {name:?}: highest level {highest}")?;
+            write!(f, "  member {label}: highest level {highest}")?;
             match obstacle {
                 Some(obstacle) => writeln!(f, "; it holds the level back because {obstacle}")?,
                 None => writeln!(f)?,

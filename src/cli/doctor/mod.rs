@@ -39,9 +39,11 @@ use self::engines::MemberEngine;
 use self::levels::LevelReport;
 use super::backups::BackupReport;
 use super::inspect::group_directories;
+use super::output::member_table;
 use super::up::kept_in;
 use crate::server::client::{ClientTls, EndpointError, Endpoints, Login};
 use crate::server::node::etcd::layout::existing_directory;
+use crate::server::proto::Member;
 use crate::server::proto::dkv::ClusterReport;
 
 /// The kind of a finding.
@@ -186,8 +188,10 @@ impl fmt::Display for Problem {
 /// One problem that the doctor found.
 #[derive(Clone, Debug)]
 pub(crate) struct Finding {
-    /// The affected file, address or member.
+    /// The affected file, address or member. A member is given by its id, which scripts read from the JSON output.
     pub(crate) place: String,
+    /// The place in the text output, where a member has its name too.
+    pub(crate) label: String,
     pub(crate) problem: Problem,
     /// The evidence.
     pub(crate) reason: String,
@@ -202,11 +206,23 @@ impl Finding {
         reason: impl Into<String>,
         remedy: impl Into<String>,
     ) -> Finding {
-        Finding { place: place.to_string(), problem, reason: reason.into(), remedy: remedy.into() }
+        let place = place.to_string();
+        Finding { label: place.clone(), place, problem, reason: reason.into(), remedy: remedy.into() }
+    }
+
+    fn of_member(
+        id: u64,
+        members: &[Member],
+        problem: Problem,
+        reason: impl Into<String>,
+        remedy: impl Into<String>,
+    ) -> Finding {
+        let label = format!("member {}", member_table::label(members, id));
+        Finding { label, ..Finding::new(format_args!("member {id:x}"), problem, reason, remedy) }
     }
 
     fn json(&self) -> FindingJson<'_> {
-        let Finding { place, problem, reason, remedy } = self;
+        let Finding { place, problem, reason, remedy, .. } = self;
         let harmless = problem.is_harmless();
         let problem = problem.to_string().replace(' ', "-");
         FindingJson { place, problem, harmless, reason, remedy }

@@ -1,6 +1,7 @@
 //! The disks and links that running members report as slow.
 
 use super::{Finding, Problem};
+use crate::cli::output::member_table::label;
 use crate::server::proto::Member;
 use crate::server::proto::dkv::Problems;
 
@@ -18,9 +19,8 @@ pub(super) fn examine(address: &str, problems: &Problems, members: &[Member]) ->
     let mut links: Vec<_> = problems.slow_link_millis.iter().collect();
     links.sort_unstable();
     let links = links.into_iter().map(|(id, millis)| {
-        let name = members.iter().find(|member| member.id == *id).map_or("", |member| &member.name);
-        let reason =
-            format!("heartbeats or entries take {millis} ms on the link with member {name} ({id:x})");
+        let member = label(members, *id);
+        let reason = format!("heartbeats or entries take {millis} ms on the link with member {member}");
         Finding::new(address, Problem::SlowLink, reason, LINK_REMEDY)
     });
     disk.into_iter().chain(links).collect()

@@ -35,6 +35,14 @@ pub(in crate::cli) fn name(member: &Member) -> String {
     if member.name.is_empty() { format!("{:x}", member.id) } else { escape::line(&member.name) }
 }
 
+/// The name and the id of a member, as in `b (2)`. One that has never started, or is not in `members`, has only an id.
+pub(in crate::cli) fn label(members: &[Member], id: u64) -> String {
+    match members.iter().find(|member| member.id == id && !member.name.is_empty()) {
+        Some(member) => format!("{} ({id:x})", name(member)),
+        None => format!("{id:x}"),
+    }
+}
+
 /// The cells that say who a member is.
 pub(in crate::cli) fn row(member: &Member, leader: u64, state: Option<&MemberState>) -> Row {
     let role = match member.is_learner {
@@ -62,4 +70,16 @@ pub(in crate::cli) fn render(mut rows: Vec<Row>) -> String {
         columns.iter().map(|column| row.get(column).map_or("-", String::as_str).to_owned()).collect()
     };
     align(header, rows.iter().map(cells).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_label_has_the_name_if_there_is_one() {
+        let members = [(10, "a"), (11, ""), (12, "c\u{1b}")];
+        let members = members.map(|(id, name)| Member { id, name: name.to_owned(), ..Member::default() });
+        assert_eq!([10, 11, 12, 13].map(|id| label(&members, id)), ["a (a)", "b", r"c\u001b (c)", "d"]);
+    }
 }

@@ -276,9 +276,9 @@ async fn list(cluster: &Cluster) -> Result<Vec<u8>, MemberCommandError> {
     });
     let mut table = member_table::render(rows.collect());
     if !is_confirmed {
-        let member = header.member_id;
+        let member = member_table::label(&members, header.member_id);
         table.push_str(&format!(
-            "\nNot confirmed by a quorum: this is the local view of member {member:x} and may be stale"
+            "\nNot confirmed by a quorum: this is the local view of member {member} and may be stale"
         ));
     }
     let object = OutputJson::List { leader: leader_id(leader), members: listed, confirmed: is_confirmed };

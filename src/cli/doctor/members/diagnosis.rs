@@ -7,6 +7,7 @@ use super::{Answer, Answers, DIVERGENCE_REMEDY, answer_at};
 use crate::cli::backups::BackupReport;
 use crate::cli::doctor::certificate::RENEW;
 use crate::cli::doctor::{Finding, Problem, slowness};
+use crate::cli::output::member_table::label;
 use crate::core::host::address::Address;
 use crate::server::client::{NO_LEADER, Unreachable};
 use crate::server::node::membership::admission::OTHER_CLUSTER_CAUSES;
@@ -70,10 +71,11 @@ pub(super) fn diagnose(answers: &Answers, reached: &BTreeMap<u64, u64>) -> (Vec<
         }
     }
 
+    let members = Vec::from_iter(answered.iter().flat_map(|(_, answer)| answer.members.clone()));
     // Several members may refuse the same peer. It gets one finding.
     let refusals = answered.iter().flat_map(|(_, answer)| &answer.problems.refused_peers);
     let refused: BTreeMap<u64, &RefusedPeer> = refusals.map(|peer| (peer.member_id, peer)).collect();
-    findings.extend(refused.values().copied().map(refusal));
+    findings.extend(refused.values().map(|peer| refusal(peer, &members)));
     findings.extend(versions(&answered));
     findings.extend(differences(&answered));
 
@@ -95,12 +97,13 @@ pub(super) fn diagnose(answers: &Answers, reached: &BTreeMap<u64, u64>) -> (Vec<
         findings.extend(unknown_addresses(answers, &answered));
         // A refused member already has its finding.
         let unexplained = silent.iter().filter(|(member, _)| !refused.contains_key(member));
-        findings.extend(unexplained.map(|(member, reason)| silence(*member, reason)));
+        findings.extend(unexplained.map(|(member, reason)| silence(*member, &members, reason)));
     } else if answered.is_empty() {
         // Without a leader, the cause must be fixed first, so it is listed first.
         findings.insert(0, no_answers(answers));
     } else if !is_elsewhere {
-        findings.insert(0, without_leader(answering, voters, &silent, answered[0].1.problems.is_sharded));
+        let is_sharded = answered[0].1.problems.is_sharded;
+        findings.insert(0, without_leader(answering, voters, &silent, &members, is_sharded));
     }
     (findings, is_transient)
 }
@@ -154,7 +157,9 @@ pub(super) fn missing_target(report: &BackupReport) -> Option<Finding> {
     } else {
         (Problem::NoBackupTarget, "the backups will stop when a member without --backup-to leads")
     };
-    Some(Finding::new(format!("member {members}"), problem, reason, "Give every member the same --backup-to"))
+    let finding =
+        Finding::new(format!("member {members}"), problem, reason, "Give every member the same --backup-to");
+    Some(Finding { label: format!("member {}", report.labels_without_target.join(", ")), ..finding })
 }
 
 /// The finding for a member whose clock differs from this machine's.
@@ -196,16 +201,16 @@ fn lag(
 }
 
 /// The finding for a peer that a member refuses to talk to.
-fn refusal(peer: &RefusedPeer) -> Finding {
+fn refusal(peer: &RefusedPeer, members: &[Member]) -> Finding {
     let (problem, reason, remedy) = match peer.kind() {
         RefusalKind::OtherCluster => (Problem::SeveralClusters, OTHER_CLUSTER_CAUSES, CHOOSE),
         RefusalKind::NotAdmitted => (Problem::StaleMember, peer.message.as_str(), REPLACE),
     };
-    Finding::new(format_args!("member {:x}", peer.member_id), problem, reason, remedy)
+    Finding::of_member(peer.member_id, members, problem, reason, remedy)
 }
 
 /// The finding for a member that does not answer while the cluster has a leader.
-fn silence(member: u64, reason: &SilentMember<'_>) -> Finding {
+fn silence(member: u64, members: &[Member], reason: &SilentMember<'_>) -> Finding {
     let (problem, remedy) = if reason.failed_with(is_expired) {
         (Problem::ExpiredCertificate, RENEW)
     } else if reason.failed_with(is_timeout) {
@@ -221,7 +226,7 @@ fn silence(member: u64, reason: &SilentMember<'_>) -> Finding {
              --replace and an empty data directory",
         )
     };
-    Finding::new(format_args!("member {member:x}"), problem, reason.to_string(), remedy)
+    Finding::of_member(member, members, problem, reason.to_string(), remedy)
 }
 
 /// The members that others list and that did not answer.
@@ -307,10 +312,11 @@ fn without_leader(
     answering: usize,
     voters: usize,
     silent: &BTreeMap<u64, SilentMember<'_>>,
+    members: &[Member],
     is_sharded: bool,
 ) -> Finding {
     let others: Vec<_> =
-        silent.iter().map(|(member, reason)| format!("; member {member:x}: {reason}")).collect();
+        silent.iter().map(|(id, reason)| format!("; member {}: {reason}", label(members, *id))).collect();
     let others = others.concat();
     let (reason, remedy) = if answering <= voters / 2 {
         let remedy = if is_sharded {
@@ -435,5 +441,23 @@ mod tests {
         old.status.version = "3.5.13".to_owned();
         let finding = versions(&[(&place, &old), (&place, &answer(1, 10, 4, 7))]).expect("it is reported");
         assert!(finding.problem.is_harmless());
+    }
+
+    #[test]
+    fn a_silent_member_is_named_and_keeps_its_id_as_the_place() {
+        let finding = |leader, names: &[&str]| {
+            let mut own = answer(1, 10, 4, 7);
+            let members =
+                (0..).zip(names).map(|(id, &name)| Member { id, name: name.to_owned(), ..Member::default() });
+            own.members = members.collect();
+            own.status.leader = leader;
+            let (mut findings, _) = diagnose(&Answers::from([(String::new(), Ok(own))]), &BTreeMap::new());
+            findings.remove(0)
+        };
+        let silent = finding(1, &["a", "b"]);
+        assert_eq!(silent.label, "member b (1)");
+        assert_eq!(silent.place, "member 1");
+        let reason = finding(0, &["a", "b", ""]).reason;
+        assert!(reason.contains("; member b (1): ") && reason.contains("; member 2: "), "{reason}");
     }
 }

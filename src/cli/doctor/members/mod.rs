@@ -67,7 +67,7 @@ impl Answer {
     }
 
     fn engine(&self) -> MemberEngine {
-        MemberEngine::of(&self.status, &self.problems)
+        MemberEngine::of(&self.status, &self.problems, &self.members)
     }
 }
 
@@ -118,8 +118,8 @@ pub(super) async fn examine(members: &Endpoints, findings: &mut Vec<Finding>) ->
                 .extend(repair::examine(&furthest.problems, &furthest.members, |id| own.contains_key(&id)));
             findings.extend(regions::placement(&furthest.problems, &furthest.members));
             findings.extend(own.values().flat_map(|answer| regions::links(&answer.problems)));
-            let backups =
-                BackupReport::of(&Vec::from_iter(own.values().map(|it| (&it.status, &it.problems))));
+            let reports = Vec::from_iter(own.values().map(|it| (&it.status, &it.problems)));
+            let backups = BackupReport::of(&reports, &furthest.members);
             findings.extend(backups.as_ref().and_then(diagnosis::missing_target));
             return Some(RunningCluster {
                 backups,

@@ -128,8 +128,11 @@ fn an_alarm_is_listed_until_its_cause_is_gone() {
     let value = "v".repeat(5000);
     assert!((0..20).any(|number| node.attempt(&format!("put k{number} {value}")).is_err()));
     assert_eq!(node.json("alarm list"), json!({ "alarms": [{ "member": "1", "alarm": "NOSPACE" }] }));
-    node.refuses("endpoint health", "is unhealthy: member 1 has the alarm NOSPACE");
-    node.refuses("alarm disarm", "member 1 still has an alarm");
+    assert_eq!(node.dkv("alarm list"), "member default (1): NOSPACE\n");
+    node.refuses("doctor", "member default (1): engine ");
+    node.refuses("doctor", "member default (1): highest level ");
+    node.refuses("endpoint health", "is unhealthy: member default (1) has the alarm NOSPACE");
+    node.refuses("alarm disarm", "member default (1) still has an alarm");
     let revision = node.json("del k --prefix")["revision"].clone();
     // The member may have compacted by itself to free space.
     let compacted = node.attempt(&format!("compact {revision}"));

@@ -273,7 +273,7 @@ fn a_member_that_starts_alone_shows_what_it_showed_before() {
     assert!(succeeded && output.contains("\"leader\":null"), "{output}");
     let (is_listed, output) = a.run(&["member", "list"]);
     assert!(
-        is_listed && output.contains("Not confirmed by a quorum: this is the local view of member 1"),
+        is_listed && output.contains("Not confirmed by a quorum: this is the local view of member a (1)"),
         "{output}"
     );
 }
