@@ -28,6 +28,21 @@ impl Response {
     pub(crate) fn lines(self) -> impl Iterator<Item = String> {
         self.body.lines().map_while(Result::ok)
     }
+
+    /// The chunks of an HTTP/1.1 body, as they arrive.
+    pub(crate) fn chunks(mut self) -> impl Iterator<Item = Vec<u8>> {
+        std::iter::from_fn(move || {
+            let line = self.body.by_ref().lines().next()?.expect("the server answers");
+            let length = usize::from_str_radix(&line, 16).expect("a chunk starts with its length");
+            if length == 0 {
+                return None;
+            }
+            let mut chunk = vec![0; length + "\r\n".len()];
+            self.body.read_exact(&mut chunk).expect("the chunk is whole");
+            chunk.truncate(length);
+            Some(chunk)
+        })
+    }
 }
 
 /// Connects to a port. A read fails after [`TIMEOUT`].
@@ -50,7 +65,8 @@ pub(crate) fn get(port: u16, path: &str) -> Response {
     http(port, &format!("GET {path}"), "", "")
 }
 
-/// Sends a request such as `GET /health`. Each of `headers` ends with a line break.
+/// Sends a request such as `GET /health`. Each of `headers` ends with a line break. A `Host` among them
+/// replaces the default.
 ///
 /// The version is HTTP/1.0, whose bodies have no chunks, unless `request` ends with ` HTTP/1.1`.
 #[track_caller]
@@ -59,17 +75,21 @@ pub(crate) fn http(port: u16, request: &str, headers: &str, body: &str) -> Respo
         .unwrap_or_else(|| panic!("{request}: no response from port {port}"))
 }
 
-/// Like [`http`], for a server that may not answer.
-pub(crate) fn try_http(port: u16, request: &str, headers: &str, body: &str) -> Option<Response> {
+/// Sends a request as [`http`] does, and does not wait for the response. Closing the connection cancels the request.
+pub(crate) fn send_http(port: u16, request: &str, headers: &str, body: &str) -> Option<TcpStream> {
     let ending = if request.ends_with(" HTTP/1.1") { "\r\nConnection: close" } else { " HTTP/1.0" };
+    let has_host = headers.lines().any(|header| header.starts_with("Host:"));
+    let host = if has_host { String::new() } else { format!("Host: 127.0.0.1:{port}\r\n") };
     let length = body.len();
-    let text = format!(
-        "{request}{ending}\r\nHost: 127.0.0.1:{port}\r\nContent-Length: {length}\r\n{headers}\r\n{body}"
-    );
+    let text = format!("{request}{ending}\r\n{host}Content-Length: {length}\r\n{headers}\r\n{body}");
     let mut stream = try_connect(port)?;
     stream.write_all(text.as_bytes()).ok()?;
+    Some(stream)
+}
 
-    let mut reader = BufReader::new(stream);
+/// Like [`http`], for a server that may not answer.
+pub(crate) fn try_http(port: u16, request: &str, headers: &str, body: &str) -> Option<Response> {
+    let mut reader = BufReader::new(send_http(port, request, headers, body)?);
     let mut head = String::new();
     for line in reader.by_ref().lines() {
         let line = line.ok()?;

@@ -1,4 +1,4 @@
-//! Settings and commands for members that run in the test's own process.
+//! Settings, commands and HTTP requests for members that run in the test's own process.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -52,4 +52,13 @@ pub(crate) fn settings(
 /// A put of this key.
 pub(crate) fn put(key: &str) -> Command {
     Command::new(Op::Put(Put::new(key, "here")))
+}
+
+/// The status and the body of a `GET` request. The member may run on this thread, so another one waits for the response.
+pub(crate) async fn get(port: u16, path: &'static str) -> (u16, String) {
+    let exchange = move || {
+        let response = super::get(port, path);
+        (response.status, response.text())
+    };
+    tokio::task::spawn_blocking(exchange).await.expect("the member responds")
 }

@@ -21,6 +21,7 @@
 //! | `proofs` | `programs`, `wait` |
 //! | `models` | `browser`, `cases`, `guard`, `http`, `programs`, `turns`, `wait` |
 //! | `tests/mutants` | `cases`, `documents` |
+//! | `tests/bench/slow` | `http`, with its own `wait::TIMEOUT` |
 
 pub(crate) mod backups;
 pub(crate) mod browser;
@@ -70,7 +71,7 @@ pub(crate) use self::command::{
 pub(crate) use self::delay::{Purpose, delay, delay_async};
 pub(crate) use self::faults::{Fault, despite, despite_async};
 pub(crate) use self::guard::{Guard, await_line};
-pub(crate) use self::http::{JSON, connect, get, http, try_http};
+pub(crate) use self::http::{JSON, connect, get, http, send_http, try_http};
 pub(crate) use self::member::{Member, serve_command};
 pub(crate) use self::ports::{
     LAST_BLOCKED_PORT, bind_when_free, cluster_ports, free_address, free_port, port_of,

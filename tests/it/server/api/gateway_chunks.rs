@@ -1,26 +1,13 @@
 //! As with etcd, each HTTP chunk of a JSON stream holds one response.
 
-use std::io::{BufRead, BufReader, Read, Write};
-
 use serde_json::{Value, json};
 
 use crate::kit::connection::Connection;
-use crate::kit::{connect, single_member};
+use crate::kit::{http, parse, single_member};
 
 fn chunks(port: u16, path: &str, body: &str) -> impl Iterator<Item = Value> + use<> {
-    let mut stream = connect(port);
-    let length = body.len();
-    write!(stream, "POST /v3/{path} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {length}\r\n\r\n{body}")
-        .expect("the member reads");
-    let mut reader = BufReader::new(stream);
-    reader.by_ref().lines().map_while(Result::ok).find(String::is_empty).expect("the headers end");
-    std::iter::from_fn(move || {
-        let length = reader.by_ref().lines().next()?.expect("the member answers");
-        let length = usize::from_str_radix(&length, 16).ok().filter(|length| *length > 0)?;
-        let mut chunk = vec![0; length + "\r\n".len()];
-        reader.read_exact(&mut chunk).expect("the chunk is whole");
-        Some(serde_json::from_slice::<Value>(&chunk).expect("a chunk is one document")["result"].take())
-    })
+    let response = http(port, &format!("POST /v3/{path} HTTP/1.1"), "", body);
+    response.chunks().map(|chunk| parse(&chunk)["result"].take())
 }
 
 #[tokio::test]

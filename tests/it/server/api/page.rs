@@ -3,8 +3,7 @@
 //! `DKV_SCREENSHOT=docs/examples/page.png cargo it page` takes the README's screenshot.
 
 use std::env;
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::TcpStream;
+use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 
 use serde_json::{Value, json};
@@ -293,16 +292,7 @@ fn a_sharded_member_shows_the_sum_of_its_replicas() {
 
 /// Sends a request with these headers, and returns the status of the response.
 fn status(port: u16, request: &str, headers: &str) -> u16 {
-    let mut stream = TcpStream::connect(("127.0.0.1", port)).expect("the page is served");
-    write!(stream, "{request} HTTP/1.1\r\nConnection: close\r\n{headers}Content-Length: 0\r\n\r\n")
-        .expect("the server reads the request");
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).expect("the response is UTF-8");
-    answer
-        .split_whitespace()
-        .nth(1)
-        .and_then(|status| status.parse().ok())
-        .expect("the response has a status")
+    http(port, &format!("{request} HTTP/1.1"), headers, "").status
 }
 
 #[test]

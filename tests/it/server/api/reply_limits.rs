@@ -1,8 +1,6 @@
 //! Tests the limits of `docs/reference/limits.md`. Large replies use bounded memory and block no other request. A
 //! request over a limit is refused. A cancelled call is counted and does not affect other calls.
 
-use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::time::Duration;
 
 use dkv::api::messages::{
@@ -15,7 +13,7 @@ use tonic::Code;
 
 use crate::kit::grpc::{ask, assert_refused, begin, call_kv, http_request};
 use crate::kit::requests::{fill, prefix, put, txn};
-use crate::kit::{Member, eventually_async, free_port};
+use crate::kit::{Member, eventually_async, free_port, http};
 
 const MIB: usize = 1 << 20;
 
@@ -175,13 +173,11 @@ async fn calls_that_time_out_or_are_cancelled_are_counted() {
     assert_eq!(member.metric_sum(&["grpc_server_started_total", "Snapshot", "server_stream"]), Some(0));
 
     // tonic would enforce the deadline itself, so this request goes over HTTP/1.
-    let mut stream = TcpStream::connect(&member.address).expect("the member listens");
-    let head = "POST /etcdserverpb.KV/Put HTTP/1.0\r\ncontent-type: application/grpc\r\ngrpc-timeout: 500m";
-    write!(stream, "{head}\r\ncontent-length: 8\r\n\r\n\0\0\0\0\x03\x0a\x01k")
-        .expect("the member reads the request");
-    let mut response = String::new();
-    stream.read_to_string(&mut response).expect("the member responds");
-    assert!(response.contains("grpc-status: 4\r\n"), "{response}");
+    let headers = "content-type: application/grpc\r\ngrpc-timeout: 500m\r\n";
+    let response = http(member.port(), "POST /etcdserverpb.KV/Put", headers, "\0\0\0\0\x03\x0a\x01k");
+    assert!(response.head.contains("grpc-status: 4\r\n"), "{}", response.head);
+    // The call has ended when its body has.
+    response.text();
     assert_eq!(member.metric_sum(&handled("DeadlineExceeded")), Some(1));
 
     let write = tokio::spawn(call_kv::<_, PutResponse>(channel.clone(), "Put", put("k", 1)));

@@ -17,7 +17,9 @@ use crate::kit::grpc::{ask, assert_refused, begin, drain, http_request};
 use crate::kit::http2::{await_frame, connect_http2, frame};
 use crate::kit::programs::program;
 use crate::kit::requests::{fill, prefix, put, txn};
-use crate::kit::{Member, Scratch, connect, dkv_path, eventually, free_address, free_port, port_of};
+use crate::kit::{
+    Member, Scratch, connect, dkv_path, eventually, free_address, free_port, port_of, try_http,
+};
 
 fn count(name: &str) -> Request {
     Request::Range(RangeRequest { count_only: true, ..prefix(name) })
@@ -169,7 +171,7 @@ fn metrics_ports_have_their_own_connection_limit_and_refusals_are_logged() {
     let probes = open_all(&metrics);
     assert_eq!(probes.len(), 50);
     drop(probes);
-    let is_served = || exchange(&metrics, b"GET /livez HTTP/1.0\r\n\r\n").contains(" 200 ");
+    let is_served = || try_http(port_of(&metrics), "GET /livez", "", "").is_some_and(|it| it.status == 200);
     let logged =
         |text| fs::read_to_string(logs.join("stderr")).expect("the log is readable").matches(text).count();
     let texts = ["limit of 200 client connections", "limit of 50 metrics connections"];

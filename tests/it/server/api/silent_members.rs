@@ -1,9 +1,6 @@
 //! Alarms and the status page reach a member whose client port is closed to its peers, and `dkv member list` marks
 //! members that do not answer.
 
-use std::io::{BufRead, BufReader, Write};
-use std::net::TcpStream;
-
 use dkv::api::messages::{AlarmMember, AlarmRequest, AlarmResponse, AlarmType};
 use serde_json::Value;
 use tonic::Status;
@@ -35,12 +32,7 @@ async fn alarms_and_the_page_do_not_depend_on_the_client_port() {
     })
     .await;
 
-    let mut page = TcpStream::connect(&a.address).expect("the member listens");
-    page.write_all(b"GET /events HTTP/1.0\r\n\r\n").expect("the member reads the request");
-    let mut events = BufReader::new(page)
-        .lines()
-        .map_while(Result::ok)
-        .filter(|line| line.starts_with(r#"data: {"name":"c""#));
+    let mut events = a.get("/events").lines().filter(|line| line.starts_with(r#"data: {"name":"c""#));
     let event = events.next().expect("every member has an event");
     assert!(event.contains(r#""is_store_full":true"#), "{event}");
 

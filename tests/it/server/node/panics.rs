@@ -3,7 +3,6 @@
 //! A `tracing` subscriber injects the panics, so the server has no code for that. The subscriber and the panic hook are
 //! global, so each test runs itself in a process of its own.
 
-use std::io::Write;
 use std::net::TcpStream;
 use std::path::Path;
 use std::process::{Command, ExitCode};
@@ -20,7 +19,9 @@ use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
 
-use crate::kit::{Purpose, Scratch, delay_async, dkv, free_address, make_certificates, succeed};
+use crate::kit::{
+    Purpose, Scratch, delay_async, dkv, free_address, make_certificates, port_of, send_http, succeed,
+};
 
 const LIMIT: Duration = Duration::from_secs(120);
 
@@ -121,12 +122,8 @@ fn disturb(address: &str) -> Vec<TcpStream> {
         ("watch", r#"{"create_request": {"key": "YQ=="}}"#),
         ("maintenance/defragment", "{}"),
     ];
-    let send = |(path, body): (&str, &str)| {
-        let request =
-            format!("POST /v3/{path} HTTP/1.1\r\nHost: a\r\nContent-Length: {}\r\n\r\n{body}", body.len());
-        let mut connection = TcpStream::connect(address).ok()?;
-        connection.write_all(request.as_bytes()).ok().map(|()| connection)
-    };
+    let port = port_of(address);
+    let send = |(path, body)| send_http(port, &format!("POST /v3/{path} HTTP/1.1"), "", body);
     requests.into_iter().filter_map(send).collect()
 }
 

@@ -1,4 +1,6 @@
 //! A client of the JSON gateway, over HTTP/1.1.
+//!
+//! It uses hyper, because the kit's client cannot go on sending a request's body while it reads the response.
 
 use http::{HeaderMap, Request};
 use http_body_util::BodyExt;

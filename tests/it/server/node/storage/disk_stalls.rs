@@ -18,11 +18,10 @@ use dkv::node::tcp::Tcp;
 use dkv::node::transport::{Hub, Transport};
 use dkv::raft::{Raft, Refusal};
 use dkv::replica::Failure;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 
 use crate::kit::Fault::{FullDisk, StalledDisk};
-use crate::kit::in_process::settings;
+use crate::kit::in_process::{get, settings};
 use crate::kit::{Purpose, delay, delay_async, despite_async, eventually_async};
 
 /// What happens to writes to files whose names begin with a prefix.
@@ -113,7 +112,7 @@ struct Member {
     client: Client,
     switch: Arc<Switch>,
     log: Arc<Mutex<String>>,
-    address: std::net::SocketAddr,
+    port: u16,
 }
 
 impl Member {
@@ -136,9 +135,9 @@ impl Member {
             ),
         );
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
-        let address = listener.local_addr().expect("the socket is bound");
+        let port = listener.local_addr().expect("the socket is bound").port();
         tokio::spawn(api::serve(listener, Port::default(), Arc::new(Api::new(client.clone(), 7))));
-        Member { client, switch, log, address }
+        Member { client, switch, log, port }
     }
 
     fn leads(&self) -> bool {
@@ -154,15 +153,14 @@ impl Member {
         self.client.propose(&Command::new(Op::Put(Put::new("key", "v".repeat(500).as_str())))).await.map(drop)
     }
 
-    async fn get(&self, path: &str) -> String {
-        let mut stream = TcpStream::connect(self.address).await.expect("the member listens");
-        let mut page = String::new();
-        stream
-            .write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes())
-            .await
-            .expect("the member reads the request");
-        stream.read_to_string(&mut page).await.expect("the member responds");
-        page
+    async fn status(&self, path: &'static str) -> u16 {
+        let (status, _) = get(self.port, path).await;
+        status
+    }
+
+    async fn get(&self, path: &'static str) -> String {
+        let (_, body) = get(self.port, path).await;
+        body
     }
 }
 
@@ -198,7 +196,7 @@ async fn a_leader_with_a_stalled_thread_resigns_and_fails_its_probes_until_it_re
         eventually_async("a new leader", async || !stalled.leads()).await;
         despite_async(StalledDisk, async || other.put().await).await;
         for probe in ["/livez", "/readyz", "/health"] {
-            assert!(stalled.get(probe).await.starts_with("HTTP/1.0 503"), "{probe}");
+            assert_eq!(stalled.status(probe).await, 503, "{probe}");
         }
         stalled.switch.set(None);
         eventually_async("recovery", async || stalled.get("/livez").await.ends_with("ok\n")).await;
@@ -289,8 +287,7 @@ async fn a_healthy_voter_cannot_be_removed_while_another_cannot_append() {
         let [leader, healthy, faulty] = &cluster().await;
         faulty.switch.set(Some(fault));
         eventually_async("the fault shows", async || {
-            injected.tolerate(leader.put().await).is_ok()
-                && faulty.get("/health").await.starts_with("HTTP/1.0 503")
+            injected.tolerate(leader.put().await).is_ok() && faulty.status("/health").await == 503
         })
         .await;
         // A member reports its full disk in its answer to a heartbeat. Its first read causes one, and its second read

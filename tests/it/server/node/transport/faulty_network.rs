@@ -14,15 +14,14 @@ use dkv::node::transport::{Faults, Faulty, Hub, Transport};
 use dkv::raft::NodeId;
 use dkv::replica::Failure;
 use http::uri::PathAndQuery;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 use tonic::Request;
 use tonic::client::Grpc;
 use tonic::transport::Endpoint;
 use tonic_prost::ProstCodec;
 
 use crate::kit::Scratch;
-use crate::kit::in_process::{MEMBERS, SHORT_REQUEST_TIMEOUT, put, settings};
+use crate::kit::in_process::{MEMBERS, SHORT_REQUEST_TIMEOUT, get, put, settings};
 
 /// Starts a member in the background, with this request timeout.
 async fn start(
@@ -87,18 +86,14 @@ async fn whoever_has_asked_is_answered_before_a_server_stops() {
     let mut grpc = Grpc::new(connect().await.expect("the server responds"));
     grpc.ready().await.expect("the server responds");
     let codec: ProstCodec<RangeRequest, RangeResponse> = ProstCodec::default();
-    let get = RangeRequest { key: vec![1], ..RangeRequest::default() };
+    let range = RangeRequest { key: vec![1], ..RangeRequest::default() };
     let method = "/etcdserverpb.KV/Range";
     let asked = tokio::spawn(async move {
-        grpc.unary(Request::new(get), PathAndQuery::from_static(method), codec).await.map(drop)
+        grpc.unary(Request::new(range), PathAndQuery::from_static(method), codec).await.map(drop)
     });
     let mut metrics = String::new();
     while !metrics.contains("grpc_method=\"Range\"} 1") {
-        metrics.clear();
-        let mut other = TcpStream::connect(address).await.expect("the server responds");
-        let request = b"GET /metrics HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n";
-        other.write_all(request).await.expect("the server responds");
-        other.read_to_string(&mut metrics).await.expect("the server responds");
+        (_, metrics) = get(address.port(), "/metrics").await;
     }
     api.close().await;
     let answer = asked.await.expect("the task does not panic").expect_err("there is no leader");

@@ -1,7 +1,7 @@
 //! Who gets in at the peer port: the handshake before every request, and the token of a join.
 
 use std::fs;
-use std::io::{BufRead, BufReader, Write};
+use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 use std::sync::Arc;
 
@@ -223,10 +223,7 @@ fn a_stranger_at_a_recycled_client_address_is_not_shown_as_a_member() {
     let (_, port) = address.rsplit_once(':').expect("it has a port");
     let flags = ["--initial-cluster", &format!("default=127.0.0.1:{}", free_port())];
     let _stranger = Member::start(&dkv.path("stranger"), port.parse().expect("it is a number"), &flags);
-    let mut page = std::net::TcpStream::connect(&a.address).expect("it listens");
-    page.set_read_timeout(Some(TIMEOUT)).expect("the timeout is not zero");
-    page.write_all(b"GET /events HTTP/1.0\r\n\r\n").expect("the member reads the request");
-    let events = BufReader::new(page).lines().map(|line| line.expect("the events go on"));
+    let events = a.get("/events").lines();
     let mut about_b = events.filter(|line| line.starts_with(r#"data: {"name":"b""#));
     let first = about_b.next().expect("the page shows every member");
     assert!(first.contains("a member of another cluster answers at its address"), "{first}");
