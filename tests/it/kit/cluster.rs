@@ -129,6 +129,16 @@ impl Cluster {
         self.try_start_member(member, reaches, &[]).unwrap_or_else(|log| panic!("{log}"))
     }
 
+    /// Starts a cluster of one member on the directory and the ports of `member`, and waits until it is ready.
+    ///
+    /// Its name is always `a`, so all such clusters have the same id.
+    pub(crate) fn start_alone(&self, member: usize, flags: &[&str]) -> Member {
+        let ports = self.ports[member];
+        let peers = format!("a=127.0.0.1:{}", ports.peer);
+        let flags = [&["--name", "a", "--initial-cluster", &peers], flags].concat();
+        Member::start(&self.directory(member), ports.client, &flags).ready()
+    }
+
     /// Starts all members with [`start_steady`], each with its own flags.
     pub(crate) fn start_steady_members(&self, flags: [&[&str]; 3]) -> [Member; 3] {
         let start = |member: usize, timeouts: &[&str]| {
@@ -147,10 +157,7 @@ impl Cluster {
 /// Starts a cluster of one member, and waits until it is ready. The member must be dropped first.
 pub(crate) fn single_member(name: &str, flags: &[&str]) -> (Cluster, Member) {
     let cluster = Cluster::new(name);
-    let ports = cluster.ports[0];
-    let peers = format!("a=127.0.0.1:{}", ports.peer);
-    let flags = [&["--name", "a", "--initial-cluster", &peers], flags].concat();
-    let member = Member::start(&cluster.directory(0), ports.client, &flags).ready();
+    let member = cluster.start_alone(0, flags);
     (cluster, member)
 }
 
@@ -191,10 +198,14 @@ impl Cluster {
         self.members[at].as_ref().expect("the member runs")
     }
 
+    /// The client addresses of all running members, separated by commas.
+    pub(crate) fn addresses(&self) -> String {
+        Vec::from_iter(self.members.iter().flatten().map(|member| member.address.as_str())).join(",")
+    }
+
     /// The flag that names all running members.
     pub(crate) fn endpoints(&self) -> String {
-        let addresses = Vec::from_iter(self.members.iter().flatten().map(|member| member.address.as_str()));
-        format!("--endpoints {}", addresses.join(","))
+        format!("--endpoints {}", self.addresses())
     }
 
     /// The output of one [request](Dkv::request) to a member.

@@ -40,6 +40,9 @@ fn cluster_flag(names: &[&str]) -> String {
 }
 
 /// A member that logs to a file.
+///
+/// These tests need three things that the kit's `Member` lacks. The member and its commands inherit no variables, such as
+/// a developer's keys for S3. A restart keeps the client port. A command's arguments keep their quotes and line breaks.
 struct Node {
     process: Process,
     serve: Command,

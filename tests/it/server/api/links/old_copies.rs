@@ -3,46 +3,32 @@
 use std::fs;
 
 use super::{awaits, converge, json, link, run, wait, words};
-use crate::kit::{Member, Scratch, copy_files, dkv_line, free_port, succeed};
+use crate::kit::{Cluster, Member, copy_files, dkv_line, succeed};
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 
-/// Three clusters of one member, each linked to the others.
-struct Linked {
-    scratch: Scratch,
-    /// The client port and the peer port of each cluster.
-    ports: [[u16; 2]; 3],
+/// Starts three clusters of one member, each linked to the others.
+fn start_linked(name: &str) -> (Cluster, [Member; 3]) {
+    let linked = Cluster::new(name);
+    let members = [0, 1, 2].map(|at| linked.start_alone(at, &[]));
+    link_all(&members);
+    run(&members[0], "put g/counter 0");
+    assert_all_have(&members, "g/counter 0");
+    (linked, members)
 }
 
-impl Linked {
-    fn new(name: &str) -> (Linked, [Member; 3]) {
-        let linked = Linked { scratch: Scratch::new(name), ports: NAMES.map(|_| [free_port(), free_port()]) };
-        let members = [0, 1, 2].map(|at| linked.start(at));
-        link_all(&members);
-        run(&members[0], "put g/counter 0");
-        assert_all_have(&members, "g/counter 0");
-        (linked, members)
-    }
+/// Copies the directory of `b`, and starts it again.
+fn copy(linked: &Cluster, b: Member) -> Member {
+    b.stop();
+    copy_files(&linked.directory(1), &linked.dkv.path("copy"));
+    linked.start_alone(1, &[])
+}
 
-    fn start(&self, at: usize) -> Member {
-        let [client, peer] = self.ports[at];
-        let flags = format!("--initial-cluster default=127.0.0.1:{peer}");
-        Member::start(&self.scratch.join(NAMES[at]), client, &words(&flags)).ready()
-    }
-
-    /// Copies the directory of `b`, and starts it again.
-    fn copy(&self, b: Member) -> Member {
-        b.stop();
-        copy_files(&self.scratch.join("b"), &self.scratch.join("copy"));
-        self.start(1)
-    }
-
-    /// Stops `b`, and replaces its directory by the copy.
-    fn put_back(&self, b: Member) {
-        b.stop();
-        fs::remove_dir_all(self.scratch.join("b")).expect("the directory exists");
-        copy_files(&self.scratch.join("copy"), &self.scratch.join("b"));
-    }
+/// Stops `b`, and replaces its directory by the copy.
+fn put_back(linked: &Cluster, b: Member) {
+    b.stop();
+    fs::remove_dir_all(linked.directory(1)).expect("the directory exists");
+    copy_files(&linked.dkv.path("copy"), &linked.directory(1));
 }
 
 fn link_all(members: &[Member; 3]) {
@@ -72,44 +58,44 @@ fn count(a: &Member, b: &Member, name: &str, times: usize) {
 
 #[test]
 fn a_cursor_into_the_lost_part_of_a_feed_skips_no_write() {
-    let (linked, [a, b, c]) = Linked::new("links-old-feed");
-    let b = linked.copy(b);
+    let (linked, [a, b, c]) = start_linked("links-old-feed");
+    let b = copy(&linked, b);
     count(&a, &b, "old", 4);
     // Only `b` can pass the last value on, so the cursor of `c` reaches the end of its feed.
     c.stop();
     count(&a, &b, "last", 1);
     a.stop();
-    let c = linked.start(2);
+    let c = linked.start_alone(2, &[]);
     awaits(&c, "get g/counter", "last1");
     c.stop();
 
-    linked.put_back(b);
-    let [a, b] = [0, 1].map(|at| linked.start(at));
+    put_back(&linked, b);
+    let [a, b] = [0, 1].map(|at| linked.start_alone(at, &[]));
     run(&a, "put g/new 1");
     count(&a, &b, "new", 6);
     a.stop();
-    let c = linked.start(2);
+    let c = linked.start_alone(2, &[]);
     awaits(&c, "get g/counter", "new6");
     awaits(&c, "get g/new", "g/new");
-    assert_all_have(&[linked.start(0), b, c], "g/counter new6 g/new 1");
+    assert_all_have(&[linked.start_alone(0, &[]), b, c], "g/counter new6 g/new 1");
 }
 
 #[test]
 fn the_writes_that_a_copy_lacks_return_from_the_one_cluster_that_has_them() {
-    let (linked, [a, b, c]) = Linked::new("links-old-writes");
+    let (linked, [a, b, c]) = start_linked("links-old-writes");
     run(&b, "put g/deleted 1");
-    let b = linked.copy(b);
+    let b = copy(&linked, b);
     c.stop();
     run(&b, "put g/lost 1");
     run(&b, "del g/deleted");
     assert_eq!(converge(&a, &b), "g/counter 0 g/lost 1");
     a.stop();
 
-    linked.put_back(b);
-    let [b, c] = [1, 2].map(|at| linked.start(at));
+    put_back(&linked, b);
+    let [b, c] = [1, 2].map(|at| linked.start_alone(at, &[]));
     run(&b, "put g/new 1");
     assert_eq!(converge(&b, &c), "g/counter 0 g/deleted 1 g/new 1");
-    let members = [linked.start(0), b, c];
+    let members = [linked.start_alone(0, &[]), b, c];
     assert_all_have(&members, "g/counter 0 g/lost 1 g/new 1");
     for member in &members {
         let is_streaming =
@@ -120,15 +106,15 @@ fn the_writes_that_a_copy_lacks_return_from_the_one_cluster_that_has_them() {
 
 #[test]
 fn a_new_cluster_that_is_forced_from_a_copy_catches_up_once_it_is_linked() {
-    let (linked, [a, b, c]) = Linked::new("links-old-forced");
-    let b = linked.copy(b);
+    let (linked, [a, b, c]) = start_linked("links-old-forced");
+    let b = copy(&linked, b);
     c.stop();
     run(&b, "put g/lost 1");
     assert_eq!(converge(&a, &b), "g/counter 0 g/lost 1");
 
-    linked.put_back(b);
-    succeed(dkv_line("recover --yes --force-new-cluster").arg(linked.scratch.join("b")));
-    let [b, c] = [1, 2].map(|at| linked.start(at));
+    put_back(&linked, b);
+    succeed(dkv_line("recover --yes --force-new-cluster").arg(linked.directory(1)));
+    let [b, c] = [1, 2].map(|at| linked.start_alone(at, &[]));
     run(&b, "put g/new 1");
     awaits(&a, "geo status", "if it was restored, link both clusters again");
     let members = [a, b, c];

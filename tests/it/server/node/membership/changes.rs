@@ -1,7 +1,7 @@
 //! Adds, removes and replaces the members of a running cluster with `dkv member`, and with `etcdctl` if it is
 //! installed.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::error::Error as _;
 use std::process::{Output, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -15,8 +15,8 @@ use tonic::transport::Endpoint;
 use crate::kit::grpc::call_kv;
 use crate::kit::programs::{has, program};
 use crate::kit::{
-    Fault, Member, Scratch, await_cluster, despite, dkv, eventually, free_address, free_port, printed,
-    succeed, wait_while,
+    Cluster, Fault, Member, Scratch, await_cluster, despite, dkv, eventually, free_address, free_port, parse,
+    printed, succeed, wait_while,
 };
 
 const WRITERS: usize = 8;
@@ -24,112 +24,85 @@ const WRITERS: usize = 8;
 /// A writer moves to the next member after this many requests, so that all members get writes.
 const REQUESTS_PER_MEMBER: usize = 50;
 
-/// A cluster whose members come and go.
-struct Cluster {
-    scratch: Scratch,
-    initial_cluster: String,
-    /// Each member's command line and client address, by name.
-    lines: BTreeMap<String, (String, String)>,
-    running: BTreeMap<String, Member>,
+/// The logs are short, so that a member that joins needs a snapshot.
+const SHORT_LOG: &str = "--snapshot-count=1000";
+
+/// Bootstraps a cluster of three members.
+fn start(name: &str) -> Cluster {
+    let mut cluster = Cluster::new(name);
+    for member in 0..3 {
+        let started = cluster.try_start_member(member, &[0, 1, 2], &[SHORT_LOG]);
+        cluster.members.push(Some(started.expect("the member starts")));
+    }
+    await_cluster(cluster.members.iter().flatten());
+    cluster
 }
 
-impl Cluster {
-    /// Bootstraps a cluster of three members.
-    fn start(name: &str) -> Cluster {
-        let initial_cluster =
-            ["a", "b", "c"].map(|name| format!("{name}=127.0.0.1:{}", free_port())).join(",");
-        let scratch = Scratch::new(name);
-        let lines = BTreeMap::new();
-        let running = BTreeMap::new();
-        let mut cluster = Cluster { scratch, initial_cluster, lines, running };
-        for name in ["a", "b", "c"] {
-            let initial_cluster = &cluster.initial_cluster;
-            let clients = free_address();
-            let line = format!(
-                "dkv serve --name {name} --initial-cluster {initial_cluster} --listen-client-urls {clients} --snapshot-count 1000"
-            );
-            cluster.lines.insert(name.to_owned(), (line, clients));
-            cluster.run(name);
-        }
-        await_cluster(cluster.running.values());
-        cluster
-    }
+/// Runs a client command that must succeed against all members, and returns its JSON output.
+#[track_caller]
+fn ask(cluster: &Cluster, line: &str) -> Value {
+    parse(&cluster.dkv.succeed(&format!("{line} --json {}", cluster.endpoints())))
+}
 
-    /// Starts a member with its command line.
-    fn run(&mut self, name: &str) {
-        let (line, clients) = &self.lines[name];
-        let mut words = line.split(' ');
-        assert_eq!(words.next(), Some("dkv"));
-        let mut serve = dkv(&[]);
-        let member = Member::try_launch(serve.args(words).current_dir(self.scratch.path()), clients.clone());
-        self.running
-            .insert(name.to_owned(), member.unwrap_or_else(|(_, message)| panic!("{name}: {message}")));
-    }
+fn list(cluster: &Cluster) -> Vec<Value> {
+    ask(cluster, "member list")["members"].as_array().expect("the members are a list").clone()
+}
 
-    /// Starts a member with the variables that `etcdctl member add` has printed.
-    fn serve_with_variables(&self, added: &str, clients: u16) -> Member {
-        let mut serve = dkv(&[]);
-        for line in added.lines().filter(|line| line.starts_with("ETCD_")) {
-            let (setting, value) = line.split_once('=').expect("the line assigns a variable");
-            serve.env(setting, value.trim_matches('"'));
-        }
-        let clients = format!("127.0.0.1:{clients}");
-        serve.args(["serve", "--listen-client-urls", &clients]).current_dir(self.scratch.path());
-        Member::launch(&mut serve, clients)
-    }
+fn names(cluster: &Cluster) -> Vec<String> {
+    let name = |member: &Value| member["name"].as_str().expect("the name is a string").to_owned();
+    list(cluster).iter().map(name).collect()
+}
 
-    fn endpoints(&self) -> String {
-        self.running.values().map(|member| member.address.as_str()).collect::<Vec<_>>().join(",")
-    }
+/// The report of `dkv wal verify` on a data directory.
+fn verify_log(cluster: &Cluster, directory: &str) -> Value {
+    parse(&cluster.dkv.succeed(&format!("wal verify --json {directory}")))
+}
 
-    /// Runs a client command that must succeed, and returns its JSON output.
-    fn dkv(&self, arguments: &[&str]) -> Value {
-        let mut dkv = dkv(arguments);
-        dkv.args(["--json", "--endpoints", &self.endpoints()]);
-        let output = dkv.output().unwrap_or_else(|error| panic!("{error}"));
-        let message = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success(), "{arguments:?}: {message}");
-        serde_json::from_slice(&output.stdout).unwrap_or_else(|error| panic!("{arguments:?}: {error}"))
-    }
+/// How a member that was added starts.
+struct Start {
+    /// The command line that `member add` has printed.
+    line: String,
+    clients: String,
+}
 
-    /// Adds a member, starts it with the command line that `member add` prints, and waits until it is a voter.
-    fn join(&mut self, name: &str, address: &str) {
-        let clients = free_address();
-        let added = self.dkv(&["member", "add", name, address, "--clients", &clients]);
-        let line = added["start"].as_str().expect("the start command is a string").to_owned();
-        self.lines.insert(name.to_owned(), (line, clients));
-        self.run(name);
-        wait_while(|| !self.list().iter().any(|member| member["name"] == name && member["learner"] == false));
+impl Start {
+    fn launch(&self, cluster: &mut Cluster) {
+        let arguments = self.line.strip_prefix("dkv ").expect("the line runs dkv");
+        let member = Member::launch(&mut cluster.dkv.command(arguments), &self.clients);
+        cluster.members.push(Some(member));
     }
+}
 
-    /// The report of `dkv wal verify` on a member's data directory.
-    fn log(&self, name: &str) -> Value {
-        let mut wal = dkv(&["wal", "verify", "--json"]);
-        wal.arg(self.scratch.join(format!("{name}.dkv")));
-        serde_json::from_str(&succeed(&mut wal)).unwrap_or_else(|error| panic!("{name}: {error}"))
-    }
+/// Adds a member, starts it with the command line that `member add` prints, and waits until it is a voter.
+fn join(cluster: &mut Cluster, name: &str, address: &str) -> Start {
+    let clients = free_address();
+    let added = ask(cluster, &format!("member add {name} {address} --clients {clients}"));
+    let line = added["start"].as_str().expect("the start command is a string").to_owned();
+    let start = Start { line, clients };
+    start.launch(cluster);
+    wait_while(|| !list(cluster).iter().any(|member| member["name"] == name && member["learner"] == false));
+    start
+}
 
-    fn list(&self) -> Vec<Value> {
-        self.dkv(&["member", "list"])["members"].as_array().expect("the members are a list").clone()
+/// Starts a member with the variables that `etcdctl member add` has printed.
+fn serve_with_variables(cluster: &Cluster, added: &str, clients: u16) -> Member {
+    let clients = format!("127.0.0.1:{clients}");
+    let mut serve = cluster.dkv.command(&format!("serve --listen-client-urls {clients}"));
+    for line in added.lines().filter(|line| line.starts_with("ETCD_")) {
+        let (setting, value) = line.split_once('=').expect("the line assigns a variable");
+        serve.env(setting, value.trim_matches('"'));
     }
+    Member::launch(&mut serve, clients)
+}
 
-    fn names(&self) -> Vec<String> {
-        self.list()
-            .iter()
-            .map(|member| member["name"].as_str().expect("the name is a string").to_owned())
-            .collect()
-    }
-
-    /// Removes a member, and checks that it logs its removal and exits.
-    fn leave(&mut self, name: &str) {
-        let leaving = self.running.remove(name).expect("the member is running");
-        self.dkv(&["member", "remove", name]);
-        let (status, message) = leaving.await_exit();
-        assert!(
-            status.code() == Some(1) && message.contains("this member was removed from the cluster"),
-            "{status}: {message}"
-        );
-    }
+/// Removes a member that the cluster no longer keeps, and checks that it logs its removal and exits.
+fn leave(cluster: &Cluster, name: &str, leaving: Member) {
+    ask(cluster, &format!("member remove {name}"));
+    let (status, message) = leaving.await_exit();
+    assert!(
+        status.code() == Some(1) && message.contains("this member was removed from the cluster"),
+        "{status}: {message}"
+    );
 }
 
 /// The errors that a client may get during a leader change.
@@ -200,40 +173,42 @@ fn load(members: Arc<Mutex<Vec<String>>>) -> (Vec<String>, Vec<String>) {
 #[test]
 #[ignore = "gate"]
 fn all_members_are_replaced_one_by_one_under_load() {
-    let mut cluster = Cluster::start("replaced");
+    let mut cluster = start("replaced");
     let addresses =
-        |cluster: &Cluster| cluster.running.values().map(|member| member.address.clone()).collect();
+        |cluster: &Cluster| cluster.members.iter().flatten().map(|member| member.address.clone()).collect();
     let members: Arc<Mutex<Vec<String>>> = Arc::new(Mutex::new(addresses(&cluster)));
     let to_members = Arc::clone(&members);
     let load = thread::spawn(|| load(to_members));
     // The initial members must have purged the start of their logs, so that new members need a snapshot.
-    let has_whole_log = |name: &&str| cluster.log(name)["entries"][0].as_u64().is_none_or(|first| first == 1);
+    let has_whole_log =
+        |name: &&str| verify_log(&cluster, name)["entries"][0].as_u64().is_none_or(|first| first == 1);
     // That takes thousands of writes, so the deadline is on their progress.
     for steps in (1..=100).take_while(|_| ["a", "b", "c"].iter().any(has_whole_log)) {
         wait_while(|| ACKNOWLEDGED.load(Ordering::Relaxed) < 500 * steps);
     }
-    for (old, new) in [("a", "d"), ("b", "e"), ("c", "f")] {
-        cluster.join(new, &free_address());
-        assert!(cluster.log(new)["snapshot"]["index"].as_u64() > Some(0), "the member joined by snapshot");
-        let left = cluster.running.iter().filter(|(name, _)| *name != old);
-        *members.lock().expect("the lock is not poisoned") =
-            left.map(|(_, member)| member.address.clone()).collect();
-        cluster.leave(old);
+    let mut starts = Vec::new();
+    for (at, (old, new)) in [("a", "d"), ("b", "e"), ("c", "f")].into_iter().enumerate() {
+        starts.push(join(&mut cluster, new, &free_address()));
+        let log = verify_log(&cluster, &format!("{new}.dkv"));
+        assert!(log["snapshot"]["index"].as_u64() > Some(0), "the member joined by snapshot");
+        let leaving = cluster.members[at].take().expect("the member is running");
+        *members.lock().expect("the lock is not poisoned") = addresses(&cluster);
+        leave(&cluster, old, leaving);
     }
-    assert_eq!(cluster.names(), ["d", "e", "f"]);
+    assert_eq!(names(&cluster), ["d", "e", "f"]);
     members.lock().expect("the lock is not poisoned").clear();
     let (written, failures) = load.join().expect("the load does not panic");
     println!("{} keys were written, and these requests were not: {failures:#?}", written.len());
-    let log = succeed(dkv(&["wal", "dump"]).arg(cluster.scratch.join("f.dkv")));
+    let log = succeed(dkv(&["wal", "dump"]).arg(cluster.dkv.path("f.dkv")));
     let updates = log.matches("metadata of member").count();
     assert!(updates < 60, "members published their metadata {updates} times");
     // All members restart. None is an initial member, and their flags name members that have been removed.
-    let names: Vec<_> = std::mem::take(&mut cluster.running).into_keys().collect();
-    for name in &names {
-        cluster.run(name);
+    cluster.members.clear();
+    for start in &starts {
+        start.launch(&mut cluster);
     }
-    await_cluster(cluster.running.values());
-    for member in cluster.running.values() {
+    await_cluster(cluster.members.iter().flatten());
+    for member in cluster.members.iter().flatten() {
         let of_writer = |writer: usize| {
             let (is_answered, found) = member.run(&["get", &format!("{writer}-"), "--prefix"]);
             assert!(is_answered, "{found}");
@@ -248,23 +223,23 @@ fn all_members_are_replaced_one_by_one_under_load() {
 
 #[test]
 fn a_member_whose_directory_is_lost_is_replaced() {
-    let mut cluster = Cluster::start("lost-and-replaced");
-    let address =
-        cluster.initial_cluster.rsplit('=').next().expect("the last address is that of c").to_owned();
-    drop(cluster.running.remove("c"));
-    let directory = cluster.scratch.join("c.dkv");
-    let kept = cluster.scratch.join("kept");
+    let mut cluster = start("lost-and-replaced");
+    let peers = cluster.ports.map(|ports| format!("127.0.0.1:{}", ports.peer));
+    let initial_cluster = format!("a={},b={},c={}", peers[0], peers[1], peers[2]);
+    cluster.members[2] = None;
+    let directory = cluster.directory(2);
+    let kept = cluster.dkv.path("kept");
     std::fs::rename(&directory, &kept).expect("the directory exists");
-    await_cluster(cluster.running.values());
-    cluster.dkv(&["member", "remove", "c"]);
-    cluster.join("c", &address);
-    assert_eq!(cluster.names(), ["a", "b", "c"]);
-    assert_eq!(cluster.list()[2]["id"], "4", "the replacement has a new id");
+    await_cluster(cluster.members.iter().flatten());
+    ask(&cluster, "member remove c");
+    join(&mut cluster, "c", &peers[2]);
+    assert_eq!(names(&cluster), ["a", "b", "c"]);
+    assert_eq!(list(&cluster)[2]["id"], "4", "the replacement has a new id");
 
     // A member that was never added gets an error that says how to add it.
-    let others = format!("{},x=127.0.0.1:{}", cluster.initial_cluster, free_port());
+    let others = format!("{initial_cluster},x=127.0.0.1:{}", free_port());
     let arguments = ["--name", "x", "--initial-cluster-state", "existing", "--initial-cluster", &others];
-    let (status, message) = Member::try_start(&cluster.scratch.join("x"), free_port(), &arguments)
+    let (status, message) = Member::try_start(&cluster.dkv.path("x"), free_port(), &arguments)
         .err()
         .expect("the unknown member is refused");
     assert!(
@@ -274,7 +249,7 @@ fn a_member_whose_directory_is_lost_is_replaced() {
 
     // The removed member returns with its old directory.
     let arguments =
-        ["--name", "c", "--initial-cluster", &cluster.initial_cluster, "--listen-peer-urls", "127.0.0.1:0"];
+        ["--name", "c", "--initial-cluster", &initial_cluster, "--listen-peer-urls", "127.0.0.1:0"];
     let (status, message) =
         Member::try_start(&kept, free_port(), &arguments).err().expect("the removed member is refused");
     assert!(
@@ -290,10 +265,10 @@ fn etcdctl_changes_the_members() {
     if !has("etcdctl") {
         return;
     }
-    let mut cluster = Cluster::start("etcdctl-members");
+    let mut cluster = start("etcdctl-members");
     let etcdctl = |cluster: &Cluster, arguments: &[&str]| -> Output {
         let mut etcdctl = program("etcdctl");
-        etcdctl.env("ETCDCTL_API", "3").args(["--endpoints", &cluster.endpoints()]).args(arguments);
+        etcdctl.env("ETCDCTL_API", "3").args(["--endpoints", &cluster.addresses()]).args(arguments);
         etcdctl.output().unwrap_or_else(|error| panic!("etcdctl: {error}"))
     };
     let succeeds = |cluster: &Cluster, arguments: &[&str]| {
@@ -306,7 +281,7 @@ fn etcdctl_changes_the_members() {
         let message = String::from_utf8_lossy(&output.stderr);
         assert!(!output.status.success() && message.contains(reason), "{arguments:?}: {message}");
     };
-    wait_while(|| cluster.names() != ["a", "b", "c"]);
+    wait_while(|| names(&cluster) != ["a", "b", "c"]);
     let listed = succeeds(&cluster, &["member", "list"]);
     assert!(listed.starts_with("1, started, a, http://127.0.0.1:"), "{listed}");
 
@@ -334,27 +309,27 @@ fn etcdctl_changes_the_members() {
     );
     assert_refused(&cluster, &["move-leader", "4"], "etcdserver: bad leader transferee");
 
-    let member = cluster.serve_with_variables(&added, clients);
-    cluster.running.insert("d".to_owned(), member);
+    let member = serve_with_variables(&cluster, &added, clients);
+    cluster.members.push(Some(member));
     despite(Fault::MembershipChange, || {
         let output = etcdctl(&cluster, &["member", "promote", "4"]);
         if output.status.success() { Ok(()) } else { Err(printed(&output)) }
     });
     let moved = succeeds(&cluster, &["move-leader", "4"]);
     assert!(moved.starts_with("Leadership transferred from "), "{moved}");
-    assert_eq!(cluster.dkv(&["member", "list"])["leader"], "4");
-    cluster.dkv(&["move-leader", "b"]);
-    assert_eq!(cluster.dkv(&["member", "list"])["leader"], "2");
+    assert_eq!(ask(&cluster, "member list")["leader"], "4");
+    ask(&cluster, "move-leader b");
+    assert_eq!(ask(&cluster, "member list")["leader"], "2");
 
     let url = format!("http://127.0.0.2:{peers}");
     let updated = succeeds(&cluster, &["member", "update", "4", &format!("--peer-urls={url}")]);
     assert!(updated.contains(" 4 updated in cluster "), "{updated}");
-    assert_eq!(cluster.list()[3]["peer_urls"][0], url.as_str());
-    let removed = cluster.running.remove("d").expect("the member is running");
+    assert_eq!(list(&cluster)[3]["peer_urls"][0], url.as_str());
+    let removed = cluster.members[3].take().expect("the member is running");
     assert!(succeeds(&cluster, &["member", "remove", "4"]).contains(" 4 removed from cluster "));
     let (_, message) = removed.await_exit();
     assert!(message.contains("this member was removed from the cluster"), "{message}");
-    assert_eq!(cluster.names(), ["a", "b", "c"]);
+    assert_eq!(names(&cluster), ["a", "b", "c"]);
 
     // Members that have not started have no names yet, but appear in the initial cluster of the last one.
     let add = |name| {
@@ -363,7 +338,7 @@ fn etcdctl_changes_the_members() {
     };
     let [.., added] = ["e", "f", "g"].map(add);
     assert!(added.contains(",=http://"), "{added}");
-    cluster.serve_with_variables(&added, free_port());
+    serve_with_variables(&cluster, &added, free_port());
 }
 
 /// The `dkv member` commands also work against etcd.
@@ -410,19 +385,17 @@ fn members_of_etcd_are_changed_as_well() {
 /// `member update` overrides the peer address in the member's original flags.
 #[test]
 fn a_member_moves_to_another_address() {
-    let mut cluster = Cluster::start("moved");
-    wait_while(|| cluster.names() != ["a", "b", "c"]);
-    drop(cluster.running.remove("c"));
+    let mut cluster = start("moved");
+    wait_while(|| names(&cluster) != ["a", "b", "c"]);
+    cluster.members[2] = None;
     let address = free_address();
     let update = ["member", "update", "c", &address];
     // The stopped member may have been the leader.
-    cluster.running["a"].await_ready();
-    cluster.running["a"].request(&update);
-    let (line, clients) = &cluster.lines["c"];
-    let moved = (format!("{line} --listen-peer-urls {address}"), clients.clone());
-    cluster.lines.insert("c".to_owned(), moved);
-    cluster.run("c");
+    cluster.member(0).await_ready();
+    cluster.member(0).request(&update);
+    let moved = cluster.try_start_member(2, &[0, 1, 2], &[SHORT_LOG, "--listen-peer-urls", &address]);
+    cluster.members[2] = Some(moved.expect("the member starts"));
     // The put can succeed only after the leader has reached the new address.
-    cluster.running["c"].put("moved", "yes");
-    assert_eq!(cluster.list()[2]["peer_urls"][0], format!("http://{address}"));
+    cluster.member(2).put("moved", "yes");
+    assert_eq!(list(&cluster)[2]["peer_urls"][0], format!("http://{address}"));
 }
