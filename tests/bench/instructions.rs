@@ -11,27 +11,20 @@
 //! Left out: the kernel, cache misses, and the gain from batches. `dkv bench compare --baseline` measures those in CPU
 //! time, which needs a quiet machine.
 
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitCode, Stdio};
+mod members;
+
+use std::process::{Command, ExitCode};
 use std::time::{Duration, Instant};
-use std::{env, fs, process};
+use std::{env, fs};
 
 use dkv::api::messages::{
     Compare, CompareResult, CompareTarget, PutRequest, RangeRequest, Request, RequestOp, StatusResponse,
     TargetUnion, TxnRequest,
 };
-use dkv::api::proto::watch_request::RequestUnion;
-use dkv::api::proto::{WatchCreateRequest, WatchRequest, WatchResponse};
-use http::uri::PathAndQuery;
-use prost::Message;
 use tokio::time::{sleep, timeout};
-use tokio_stream::StreamExt;
-use tonic::Streaming;
-use tonic::client::Grpc;
-use tonic::transport::{Channel, Endpoint};
-use tonic_prost::ProstCodec;
+use tonic::transport::Channel;
 
-type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
+use self::members::{Members, Result, call, command, watch};
 
 /// A load may need this many percent more instructions than on the baseline.
 const REGRESSION_PERCENT_MAX: f64 = 5.0;
@@ -64,53 +57,36 @@ enum Load {
 const LOADS: [Load; 7] =
     [Load::Put, Load::Txn, Load::Get, Load::SerializableGet, Load::List, Load::LargePut, Load::WatchedPut];
 
-/// Three members under callgrind. Dropping this kills them.
+/// Three members under callgrind.
 struct Cluster {
-    members: Vec<Child>,
-    directory: PathBuf,
+    members: Members,
     dumps: usize,
 }
 
 impl Cluster {
-    fn start(program: &Path, engine: &str) -> Result<Cluster> {
-        let directory = env::temp_dir().join(format!("dkv-instructions-{}", process::id()));
-        fs::create_dir(&directory)?;
-        let mut cluster = Cluster { members: Vec::new(), directory, dumps: 0 };
-        let peers = [0, 1, 2].map(|number| format!("m{number}=127.0.0.1:{}", PORT + 3 + number)).join(",");
-        for number in 0..3 {
-            let mut member = Command::new("valgrind");
-            member.args(["--quiet", "--tool=callgrind", "--fair-sched=yes"]);
-            member.arg(format!("--callgrind-out-file=m{number}.counts")).arg(program);
-            member.args([
-                "serve",
-                "--until-input-ends",
-                "--log-level=error",
-                "--threads=1",
-                "--engine",
-                engine,
-            ]);
-            member.args(["--name", &format!("m{number}"), "--initial-cluster", &peers]);
-            member.arg(format!("--listen-client-urls=127.0.0.1:{}", PORT + number));
+    fn start(program: &str, engine: &str) -> Result<Cluster> {
+        let mut members = Members::new("instructions")?;
+        let counts = members.directory().join("%p.counts");
+        members.start(3, PORT, || {
+            let mut member = command("valgrind", "--quiet --tool=callgrind --fair-sched=yes");
+            member.arg(format!("--callgrind-out-file={}", counts.display())).arg(program);
+            member.args(["serve", "--until-input-ends", "--log-level=error", "--threads=1"]);
+            member.args(["--engine", engine]);
             // Under Valgrind, the default timeouts could cause an election.
             member.args(["--heartbeat-interval=1000", "--election-timeout=5000"]);
-            member.current_dir(&cluster.directory).stdin(Stdio::piped()).stdout(Stdio::null());
-            cluster.members.push(member.spawn().map_err(|error| format!("cannot run valgrind: {error}"))?);
-        }
-        Ok(cluster)
+            member
+        })?;
+        Ok(Cluster { members, dumps: 0 })
     }
 
     /// Waits until a member leads, and connects to it.
     async fn leader(&mut self) -> Result<Channel> {
         loop {
-            for (port, member) in (PORT..).zip(&mut self.members) {
-                if let Some(status) = member.try_wait()? {
-                    return Err(format!("a member has ended with {status}").into());
-                }
-                let channel = Endpoint::from_shared(format!("http://127.0.0.1:{port}"))?.connect_lazy();
-                let status: Result<StatusResponse> =
-                    call(&channel, "/etcdserverpb.Maintenance/Status", ()).await;
-                if status.is_ok_and(|status| status.header.is_some_and(|own| own.member_id == status.leader))
-                {
+            for port in PORT..PORT + 3 {
+                let channel = self.members.connect(port).await?;
+                let status: StatusResponse =
+                    call(channel.clone(), "/etcdserverpb.Maintenance/Status", ()).await?;
+                if status.header.is_some_and(|own| own.member_id == status.leader) {
                     return Ok(channel);
                 }
             }
@@ -122,12 +98,13 @@ impl Cluster {
     fn take_count(&mut self) -> Result<u64> {
         self.dumps += 1;
         let mut total = 0;
-        for (number, member) in self.members.iter().enumerate() {
+        for member in &self.members.processes {
             let dump = Command::new("vgdb").arg(format!("--pid={}", member.id())).arg("dump").output()?;
             if !dump.status.success() {
                 return Err(format!("vgdb has failed: {}", String::from_utf8_lossy(&dump.stderr)).into());
             }
-            let counts = fs::read_to_string(self.directory.join(format!("m{number}.counts.{}", self.dumps)))?;
+            let file = self.members.directory().join(format!("{}.counts.{}", member.id(), self.dumps));
+            let counts = fs::read_to_string(file)?;
             let count = counts.lines().find_map(|line| line.strip_prefix("totals:"));
             total += count.ok_or("callgrind has written no total")?.trim().parse::<u64>()?;
         }
@@ -135,51 +112,14 @@ impl Cluster {
     }
 }
 
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        for member in &mut self.members {
-            drop(member.kill());
-            drop(member.wait());
-        }
-        drop(fs::remove_dir_all(&self.directory));
-    }
-}
-
-async fn call<I, O>(channel: &Channel, method: &'static str, request: I) -> Result<O>
-where
-    I: Message + 'static,
-    O: Message + Default + 'static,
-{
-    let mut client = Grpc::new(channel.clone());
-    client.ready().await?;
-    let path = PathAndQuery::from_static(method);
-    Ok(client.unary(tonic::Request::new(request), path, ProstCodec::default()).await?.into_inner())
-}
-
-/// Watches all keys.
-async fn watch(channel: &Channel) -> Result<Streaming<WatchResponse>> {
-    let create = WatchCreateRequest { key: b"k".to_vec(), range_end: b"l".to_vec(), ..Default::default() };
-    let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-    let requests = tonic::Request::new(tokio_stream::once(request).chain(tokio_stream::pending()));
-    let mut client = Grpc::new(channel.clone());
-    client.ready().await?;
-    let path = PathAndQuery::from_static("/etcdserverpb.Watch/Watch");
-    let mut events = client.streaming(requests, path, ProstCodec::default()).await?.into_inner();
-    let first: Option<WatchResponse> = events.message().await?;
-    if first.is_none_or(|first| first.canceled) {
-        return Err("the member has refused a watch".into());
-    }
-    Ok(events)
-}
-
 async fn send(channel: &Channel, load: Load, number: usize) -> Result<()> {
     let key = format!("k{:03}", number % KEYS).into_bytes();
     let put = |bytes| PutRequest { key: key.clone(), value: vec![number as u8; bytes], ..Default::default() };
     let get = RangeRequest { key: key.clone(), ..Default::default() };
-    let range = async |request| call(channel, "/etcdserverpb.KV/Range", request).await;
+    let range = async |request| call(channel.clone(), "/etcdserverpb.KV/Range", request).await;
     match load {
-        Load::Put | Load::WatchedPut => call(channel, "/etcdserverpb.KV/Put", put(256)).await,
-        Load::LargePut => call(channel, "/etcdserverpb.KV/Put", put(16 << 10)).await,
+        Load::Put | Load::WatchedPut => call(channel.clone(), "/etcdserverpb.KV/Put", put(256)).await,
+        Load::LargePut => call(channel.clone(), "/etcdserverpb.KV/Put", put(16 << 10)).await,
         Load::Txn => {
             let exists = Compare {
                 result: CompareResult::Greater.into(),
@@ -190,7 +130,7 @@ async fn send(channel: &Channel, load: Load, number: usize) -> Result<()> {
             };
             let write = RequestOp { request: Some(Request::Put(put(256))) };
             let txn = TxnRequest { compare: vec![exists], success: vec![write], failure: Vec::new() };
-            call(channel, "/etcdserverpb.KV/Txn", txn).await
+            call(channel.clone(), "/etcdserverpb.KV/Txn", txn).await
         }
         Load::Get => range(get).await,
         Load::SerializableGet => range(RangeRequest { serializable: true, ..get }).await,
@@ -199,11 +139,11 @@ async fn send(channel: &Channel, load: Load, number: usize) -> Result<()> {
 }
 
 /// The instructions per request of each load.
-async fn measure(program: &Path, engine: &str, requests: usize) -> Result<Vec<f64>> {
+async fn measure(program: &str, engine: &str, requests: usize) -> Result<Vec<f64>> {
     let mut cluster = Cluster::start(program, engine)?;
     let leader = cluster.leader().await?;
     // A new cluster refuses watches until it has raised its feature level.
-    while watch(&leader).await.is_err() {
+    while watch(leader.clone(), "k", "l").await.is_err() {
         sleep(Duration::from_millis(200)).await;
     }
     for number in 0..KEYS {
@@ -218,7 +158,7 @@ async fn measure(program: &Path, engine: &str, requests: usize) -> Result<Vec<f6
     for load in LOADS {
         let mut watchers = Vec::new();
         while matches!(load, Load::WatchedPut) && watchers.len() < WATCHERS {
-            watchers.push(watch(&leader).await?);
+            watchers.push(watch(leader.clone(), "k", "l").await?);
         }
         cluster.take_count()?;
         let begun = Instant::now();
@@ -236,7 +176,7 @@ async fn measure(program: &Path, engine: &str, requests: usize) -> Result<Vec<f6
 }
 
 /// Prints a table, and returns whether every load is within its limit.
-async fn compare(baseline: &Path, candidate: &Path, requests: usize) -> Result<bool> {
+async fn compare(baseline: &str, candidate: &str, requests: usize) -> Result<bool> {
     let mut holds = true;
     println!("instructions per request   baseline  candidate   change");
     for engine in ENGINES {
@@ -257,10 +197,13 @@ async fn compare(baseline: &Path, candidate: &Path, requests: usize) -> Result<b
 }
 
 fn run(baseline: &str, candidate: &str, requests: Option<&String>) -> Result<bool> {
-    let find = |path: &str| fs::canonicalize(path).map_err(|error| format!("{path}: {error}"));
+    // The baseline runs for minutes, so a wrong path of the candidate must be reported before that.
+    for program in [baseline, candidate] {
+        fs::metadata(program).map_err(|error| format!("{program}: {error}"))?;
+    }
     let requests = requests.map_or(Ok(REQUESTS), |count| count.parse().map(std::num::NonZeroUsize::get))?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(compare(&find(baseline)?, &find(candidate)?, requests))
+    runtime.block_on(compare(baseline, candidate, requests))
 }
 
 fn main() -> ExitCode {

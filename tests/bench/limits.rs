@@ -17,7 +17,7 @@ use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{interval, sleep};
 use tonic::transport::{Channel, Endpoint};
 
-use self::members::{Members, Result, call, connect, put, report};
+use self::members::{LARGE_QUOTA, Members, Result, call, command, put, report};
 
 const PUT: &str = "/etcdserverpb.KV/Put";
 const FIRST_PORT: u16 = 28_840;
@@ -45,10 +45,10 @@ impl Cluster {
     async fn start(program: &str, number: u16) -> Result<Cluster> {
         let port = FIRST_PORT + 10 * number;
         let mut members = Members::new(&format!("limits-{number}"))?;
-        members.start(program, "serve", port)?;
+        members.start(3, port, || command(program, &format!("serve {LARGE_QUOTA}")))?;
         let mut channels = Vec::new();
         for client in 0..CLIENTS as u16 {
-            channels.push(connect(port + client % 3).await?);
+            channels.push(members.connect(port + client % 3).await?);
         }
         let cluster = Cluster { members, program: program.to_owned(), port, channels };
         cluster.dkv("move-leader m0")?;

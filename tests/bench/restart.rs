@@ -4,14 +4,17 @@
 //! it and waits for a linearizable read. Then `dkv bench` overwrites keys until the log is nearly as large as
 //! the snapshot, and the member is killed and restarted. Memory is reported only on Linux.
 //!
-//! Run it with `cargo bench --bench restart`. Set `DKV=target/release/dkv` to measure another binary.
+//! Run it with `cargo bench --bench restart -- [KEYS [SECONDS]]`, where `SECONDS` is the duration of the puts. Set
+//! `DKV=target/release/dkv` to measure another binary.
+
+mod members;
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::Child;
 use std::sync::Arc;
 use std::time::Instant;
-use std::{env, fs, process};
+use std::{env, fs};
 
 use dkv::codec::kv::write_snapshot;
 use dkv::kv::{self, Op, Put, SESSION_TTL_ENTRIES, Shipped, Store};
@@ -21,17 +24,19 @@ use dkv::node::snapshots::Snapshots;
 use dkv::node::wal::{SEGMENT_BYTES, Wal};
 use dkv::raft::{Configuration, Durable, EntryId, HardState, Index, NodeId, SnapshotMeta, Term};
 
+use self::members::{Members, Result, command};
+
 const KEYS: u64 = 1_000_000;
 const VALUE_BYTES: usize = 1024;
 const PORT: u16 = 28_790;
 
 /// About as long as a log may grow before it gives way to a snapshot, on two cores.
-const PUTS_SECONDS: &str = "45";
+const PUTS_SECONDS: u64 = 45;
 
 /// The directory of a member whose log begins after a snapshot with all keys.
-fn fill(path: &Path) {
+fn fill(path: &Path, keys: u64) {
     let mut store = Store::<_, Shipped>::open(SharedEngine::new(SESSION_TTL_ENTRIES));
-    for key in 0..KEYS {
+    for key in 0..keys {
         let put = Put::new(format!("bench/{key:012}").as_str(), &[0x5A; VALUE_BYTES][..]);
         let id = EntryId::new(Term(1), Index(key + 1));
         store.apply(id, &kv::Command::new(Op::Put(put))).expect("it is in memory");
@@ -58,52 +63,58 @@ fn memory(process: &Child) -> [u64; 2] {
     })
 }
 
-fn main() {
+fn print_memory(when: &str, members: &Members, data_bytes: u64) {
+    let [now, most] = memory(&members.processes[0]).map(|bytes| bytes as f64 / data_bytes as f64);
+    println!("{when}: memory {now:.2} times the data, {most:.2} at most so far");
+}
+
+/// Runs a command of dkv against the member.
+fn run_client(program: &str, line: &str) -> Result<()> {
+    let status = command(program, line).arg(format!("--endpoints=127.0.0.1:{PORT}")).status()?;
+    if status.success() { Ok(()) } else { Err(format!("`{line}` has ended with {status}").into()) }
+}
+
+/// Starts the member, and prints how long that takes.
+fn start(when: &str, members: &mut Members, program: &str) -> Result<()> {
+    let begun = Instant::now();
+    members.start(1, PORT, || command(program, "serve --snapshot-count 50000"))?;
+    // The member prints its first line when it has opened its data directory.
+    let output = members.processes[0].stdout.as_mut().expect("the output is a pipe");
+    BufReader::new(output).read_line(&mut String::new())?;
+    let opened = begun.elapsed().as_secs_f64();
+
+    let read = run_client(program, "get nothing");
+    let answered = begun.elapsed().as_secs_f64();
+    // If the member has ended, its log says more than the client's error.
+    members.check_running()?;
+    read?;
+    println!("{when}: {opened:.1} s until it is open, {answered:.1} s until it answers");
+    Ok(())
+}
+
+fn main() -> Result<()> {
+    // Cargo adds the flag `--bench`.
+    let sizes = Vec::from_iter(env::args().skip(1).filter(|argument| argument != "--bench"));
+    let keys = sizes.first().map_or(Ok(KEYS), |text| text.parse())?;
+    let seconds = sizes.get(1).map_or(Ok(PUTS_SECONDS), |text| text.parse())?;
     let program = env::var("DKV").unwrap_or_else(|_| env!("CARGO_BIN_EXE_dkv").to_owned());
-    let path = env::temp_dir().join(format!("dkv-restart-{}", process::id()));
-    fill(&path);
-    let data = KEYS * (VALUE_BYTES as u64 + 18);
-    let tell = |when: &str, process: &Child| {
-        let [now, most] = memory(process).map(|bytes| bytes as f64 / data as f64);
-        println!("{when}: memory {now:.2} times the data, {most:.2} at most so far");
-    };
 
-    let ask = |arguments: &[&str]| {
-        let mut dkv = Command::new(&program);
-        dkv.args(arguments).args(["--endpoints", &format!("127.0.0.1:{PORT}")]);
-        dkv.status().is_ok_and(|status| status.success())
-    };
-    let start = |when: &str| {
-        let begun = Instant::now();
-        let mut serve = Command::new(&program);
-        serve.args(["serve", "--snapshot-count", "50000", "--data-dir"]).arg(&path);
-        serve.args(["--initial-cluster", &format!("default=127.0.0.1:{}", PORT + 1)]);
-        serve.args(["--listen-client-urls", &format!("127.0.0.1:{PORT}")]).stdout(Stdio::piped());
-        let mut member = serve.spawn().unwrap_or_else(|error| panic!("{program}: {error}"));
-        let said = member.stdout.take().expect("it is piped");
-        BufReader::new(said).read_line(&mut String::new()).unwrap_or_else(|error| panic!("{error}"));
-        let opened = begun.elapsed().as_secs_f64();
-        assert!(ask(&["get", "nothing"]), "it answers");
-        let answered = begun.elapsed().as_secs_f64();
-        println!("{when}: {opened:.1} s until it is open, {answered:.1} s until it answers");
-        tell(when, &member);
-        member
-    };
+    let mut members = Members::new("restart")?;
+    fill(&members.data_dir(PORT), keys);
+    let data_bytes = keys * (VALUE_BYTES as u64 + 18);
+    println!("{} MiB in {keys} keys", data_bytes >> 20);
+    start("restart", &mut members, &program)?;
+    print_memory("restart", &members, data_bytes);
 
-    println!("{} MiB in {KEYS} keys", data >> 20);
-    let mut member = start("restart");
-    let keys = KEYS.to_string();
-    let value = VALUE_BYTES.to_string();
-    assert!(
-        ask(&["bench", "put", "--seconds", PUTS_SECONDS, "--keys", &keys, "--value-bytes", &value]),
-        "it goes on"
-    );
-    tell("after the puts", &member);
-    drop(member.kill());
-    drop(member.wait());
+    run_client(
+        &program,
+        &format!("bench put --seconds {seconds} --keys {keys} --value-bytes {VALUE_BYTES}"),
+    )?;
+    print_memory("after the puts", &members, data_bytes);
+
     // The next snapshot is taken when the log is as large as the last one, so now there is most to read.
-    let mut member = start("restart with these in the log");
-    drop(member.kill());
-    drop(member.wait());
-    drop(fs::remove_dir_all(&path));
+    members.kill();
+    start("restart with these in the log", &mut members, &program)?;
+    print_memory("restart with these in the log", &members, data_bytes);
+    Ok(())
 }

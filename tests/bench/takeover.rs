@@ -15,18 +15,13 @@ use std::env;
 use std::time::{Duration, Instant};
 
 use dkv::api::messages::{PutResponse, Request, RequestOp, TxnRequest};
-use dkv::api::proto::watch_request::RequestUnion;
-use dkv::api::proto::{LeaseGrantRequest, WatchCreateRequest, WatchRequest, WatchResponse};
-use http::uri::PathAndQuery;
+use dkv::api::proto::{LeaseGrantRequest, WatchResponse};
 use tokio::task::JoinSet;
 use tokio::time::{interval, timeout};
-use tokio_stream::StreamExt;
 use tonic::Streaming;
-use tonic::client::Grpc;
 use tonic::transport::Channel;
-use tonic_prost::ProstCodec;
 
-use self::members::{Members, Result, call, connect, put, report};
+use self::members::{LARGE_QUOTA, Members, Result, call, command, put, report, watch};
 
 /// The first client port of each cluster.
 const ETCD_PORT: u16 = 28_820;
@@ -74,19 +69,6 @@ async fn load(channel: &Channel, goes_on: impl Fn(usize) -> bool) -> Result<Vec<
     puts.join_all().await.into_iter().collect()
 }
 
-async fn watch(channel: Channel) -> Result<Streaming<WatchResponse>> {
-    let create =
-        WatchCreateRequest { key: b"load/".into(), range_end: b"load0".into(), ..Default::default() };
-    let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-    let requests = tonic::Request::new(tokio_stream::once(request).chain(tokio_stream::pending()));
-    let mut client = Grpc::new(channel);
-    client.ready().await?;
-    let path = PathAndQuery::from_static("/etcdserverpb.Watch/Watch");
-    let mut stream = client.streaming(requests, path, ProstCodec::default()).await?.into_inner();
-    stream.message().await?.ok_or("the watch has ended")?;
-    Ok(stream)
-}
-
 /// When each revision of the load has reached the watcher.
 async fn arrivals(mut stream: Streaming<WatchResponse>) -> Result<BTreeMap<i64, Instant>> {
     let mut arrived = BTreeMap::new();
@@ -106,13 +88,13 @@ async fn takeover(dkv: String, line: String) -> Result<()> {
     if status.success() { Ok(()) } else { Err("the command has failed".into()) }
 }
 
-async fn measure(program: &str, megabytes: usize, leases: usize) -> Result<()> {
-    let etcd = connect(ETCD_PORT).await?;
-    let dkv = connect(DKV_PORT).await?;
+async fn measure(members: &mut Members, program: &str, megabytes: usize, leases: usize) -> Result<()> {
+    let etcd = members.connect(ETCD_PORT).await?;
+    let dkv = members.connect(DKV_PORT).await?;
     fill(&etcd, megabytes, leases).await?;
     takeover(program.to_owned(), format!("start --from 127.0.0.1:{ETCD_PORT}")).await?;
 
-    let stream = watch(dkv.clone()).await?;
+    let stream = watch(dkv.clone(), "load/", "load0").await?;
     let (direct, arrived) = tokio::try_join!(load(&etcd, |number| number < MEASURED_PUTS), arrivals(stream))?;
     report("put at etcd", direct.iter().map(|put| put.answered - put.sent));
     report("lag", direct.iter().map(|put| arrived[&put.revision].saturating_duration_since(put.answered)));
@@ -134,7 +116,7 @@ async fn main() -> Result<()> {
     let leases = sizes.get(1).map_or(Ok(100), |text| text.parse())?;
 
     let mut members = Members::new("takeover")?;
-    members.start(etcd, "", ETCD_PORT)?;
-    members.start(dkv, "serve --engine disk", DKV_PORT)?;
-    timeout(TIMEOUT, measure(dkv, megabytes, leases)).await?
+    members.start(3, ETCD_PORT, || command(etcd, LARGE_QUOTA))?;
+    members.start(3, DKV_PORT, || command(dkv, &format!("serve --engine disk {LARGE_QUOTA}")))?;
+    timeout(TIMEOUT, measure(&mut members, dkv, megabytes, leases)).await?
 }

@@ -19,15 +19,15 @@
 mod apply;
 mod consensus;
 mod member;
-#[expect(dead_code, reason = "this benchmark starts its own member")]
 #[path = "../members.rs"]
 mod members;
 
+use std::path::Path;
 use std::process::{Command, ExitCode};
 use std::{env, fs};
 
 use self::member::Load;
-use self::members::Result;
+use self::members::{Members, Result, command};
 
 const REQUESTS: u64 = 2000;
 const REQUESTS_MAX: u64 = 20_000;
@@ -58,16 +58,16 @@ enum Count {
 }
 
 impl Count {
-    /// This program under the tool that counts, which writes the file `report`.
-    fn command(self) -> Result<Command> {
+    /// Runs `program` under the tool that counts, which writes the file `report` in `directory`.
+    fn command(self, program: &Path, directory: &Path) -> Command {
         let flags = match self {
             Count::Instructions => "--tool=callgrind --callgrind-out-file=report",
             Count::Allocations => "--tool=dhat --mode=heap --num-callers=2 --dhat-out-file=report",
             Count::CopiedBytes => "--tool=dhat --mode=copy --num-callers=2 --dhat-out-file=report",
         };
-        let mut command = Command::new("valgrind");
-        command.args(["--quiet", "--fair-sched=yes"]).args(flags.split(' ')).arg(env::current_exe()?);
-        Ok(command)
+        let mut valgrind = command("valgrind", flags);
+        valgrind.args(["--quiet", "--fair-sched=yes"]).arg(program).current_dir(directory);
+        valgrind
     }
 
     fn total(self, report: &str) -> Option<u64> {
@@ -85,24 +85,19 @@ impl Count {
 
 /// The total of one run of a row.
 fn measure(row: usize, count: Count, requests: u64) -> Result<u64> {
-    let directory = env::temp_dir().join(format!("dkv-layers-{}", std::process::id()));
-    fs::create_dir(&directory)?;
-    let run = || {
-        let mut command = count.command()?;
-        command.current_dir(&directory);
-        let status = match ROWS[row] {
-            (_, Layer::Member(load)) => member::run(command, load, requests)?,
-            _ => command.args(["layer", &row.to_string(), &requests.to_string()]).status()?,
-        };
-        if !status.success() {
-            return Err(format!("the run has ended with {status}").into());
-        }
-        let report = fs::read_to_string(directory.join("report"))?;
-        count.total(&report).ok_or_else(|| "Valgrind has written no total".into())
+    let mut members = Members::new("layers")?;
+    let program = env::current_exe()?;
+    let directory = members.directory().to_owned();
+    let valgrind = || count.command(&program, &directory);
+    let status = match ROWS[row] {
+        (_, Layer::Member(load)) => member::run(&mut members, valgrind, load, requests)?,
+        _ => valgrind().args(["layer", &row.to_string(), &requests.to_string()]).status()?,
     };
-    let total = run();
-    fs::remove_dir_all(&directory)?;
-    total
+    if !status.success() {
+        return Err(format!("the run has ended with {status}").into());
+    }
+    let report = fs::read_to_string(directory.join("report"))?;
+    count.total(&report).ok_or_else(|| "Valgrind has written no total".into())
 }
 
 fn print_table(requests: u64) -> Result<()> {

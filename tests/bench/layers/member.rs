@@ -1,13 +1,13 @@
 //! A whole member under Valgrind. The client runs in this process, so it is not counted.
 
-use std::process::{Command, ExitStatus, Stdio};
+use std::process::{Command, ExitStatus};
 use std::time::Duration;
 
 use dkv::api::messages::RangeRequest;
 use tokio::time::timeout;
 
 use crate::VALUE_BYTES;
-use crate::members::{Result, call, connect, put};
+use crate::members::{Members, Result, call, put};
 
 /// The client port. The peer port follows it.
 const PORT: u16 = 28_810;
@@ -22,8 +22,8 @@ pub(crate) enum Load {
     LargePut,
 }
 
-async fn send(load: Load, requests: u64) -> Result<()> {
-    let channel = connect(PORT).await?;
+async fn send(members: &mut Members, load: Load, requests: u64) -> Result<()> {
+    let channel = members.connect(PORT).await?;
     let key = |number: u64| format!("/registry/pods/{:012}", number % KEYS);
     let put = |number, bytes| call::<()>(channel.clone(), "/etcdserverpb.KV/Put", put(key(number), bytes));
     for number in 0..KEYS {
@@ -42,19 +42,23 @@ async fn send(load: Load, requests: u64) -> Result<()> {
     Ok(())
 }
 
-/// Starts a member with `command`, sends it requests, and stops it.
-pub(crate) fn run(mut command: Command, load: Load, requests: u64) -> Result<ExitStatus> {
-    command.args(["serve", "--until-input-ends", "--log-level=error", "--threads=1", "--name=m"]);
-    command.arg(format!("--initial-cluster=m=127.0.0.1:{}", PORT + 1));
-    command.arg(format!("--listen-client-urls=127.0.0.1:{PORT}"));
-    // Timers then add little to a slow run.
-    command.args(["--heartbeat-interval=1000", "--election-timeout=5000"]);
+/// Starts a member under `valgrind`, sends it requests, and stops it.
+pub(crate) fn run(
+    members: &mut Members,
+    valgrind: impl Fn() -> Command,
+    load: Load,
+    requests: u64,
+) -> Result<ExitStatus> {
+    members.start(1, PORT, || {
+        let mut member = valgrind();
+        member.args(["serve", "--until-input-ends", "--log-level=error", "--threads=1"]);
+        // Timers then add little to a slow run.
+        member.args(["--heartbeat-interval=1000", "--election-timeout=5000"]);
+        member
+    })?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let mut member = command.stdin(Stdio::piped()).stdout(Stdio::null()).spawn()?;
-    let sent = runtime.block_on(async { timeout(TIMEOUT, send(load, requests)).await });
-    // The member waits for open connections, and stops when its input ends.
+    runtime.block_on(async { timeout(TIMEOUT, send(members, load, requests)).await })??;
+    // The member waits for open connections. It stops when its input ends, and `wait` closes that.
     drop(runtime);
-    let status = member.wait()?;
-    sent??;
-    Ok(status)
+    Ok(members.processes[0].wait()?)
 }
