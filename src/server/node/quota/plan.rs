@@ -2,7 +2,7 @@
 //!
 //! The store in memory and the log since its snapshot are parts of the whole limit. Every other budget is a part of what
 //! remains after a fixed overhead, up to a size beyond which more would not help. The budgets add up to more than the
-//! limit, because ordinary loads fill only a few at once. `tests/bench/slow.py` measures the result.
+//! limit, because ordinary loads fill only a few at once. `tests/bench/slow` measures the result.
 
 use std::fmt;
 

@@ -1,0 +1,141 @@
+//! Measures dkv beside etcd on slow disks, on a thin link and in little memory.
+//!
+//! ```sh
+//! cargo bench --profile dev --bench slow -- DKV disks link memory
+//! ```
+//!
+//! Each measurement starts three members on loopback. The benchmark runs in a network namespace of its own. It needs
+//! root, and `etcd`, `etcdctl`, `strace`, `ip` and `tc` on the PATH. docs/internals/performance.md has the figures.
+
+mod cluster;
+mod disks;
+mod link;
+#[path = "../members.rs"]
+mod members;
+mod memory;
+
+/// The HTTP client of the tests.
+#[path = "../../it/kit"]
+mod kit {
+    #[expect(dead_code, reason = "the benchmark sends only one kind of request")]
+    pub(crate) mod http;
+
+    mod wait {
+        /// How long a client waits for a response.
+        pub(super) const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
+    }
+}
+
+use std::env;
+use std::os::unix::process::CommandExt;
+use std::process::{Command, ExitCode};
+use std::time::Duration;
+
+use clap::{Parser, ValueEnum};
+
+use self::cluster::{Cluster, run};
+use self::members::{LARGE_QUOTA, Result};
+
+/// This variable is set once the benchmark runs in its own network namespace.
+const OWN_NETWORK: &str = "SLOW_BENCH_OWN_NETWORK";
+
+const SYNC_TIMES: [Duration; 3] =
+    [Duration::from_millis(500), Duration::from_secs(2), Duration::from_secs(5)];
+
+/// Measures dkv beside etcd on slow disks, on a thin link and in little memory.
+#[derive(Parser)]
+struct Options {
+    /// A release build.
+    dkv: String,
+    #[arg(required = true)]
+    parts: Vec<Part>,
+    /// The length of a run on slow disks or the thin link.
+    #[arg(long, default_value_t = 60)]
+    seconds: u64,
+    /// The memory limits, in MiB.
+    #[arg(long, value_delimiter = ',', default_value = "256,512,2048")]
+    limits: Vec<usize>,
+    /// The stores that run in little memory.
+    #[arg(long, value_delimiter = ',', default_value = "memory,redb,fjall,etcd")]
+    stores: Vec<String>,
+    /// The size of the values that fill them.
+    #[arg(long, default_value_t = 2000)]
+    value_bytes: usize,
+}
+
+#[derive(Clone, Copy, ValueEnum)]
+enum Part {
+    Disks,
+    Link,
+    Memory,
+}
+
+impl Options {
+    /// Starts a cluster of etcd if `system` is "etcd", and else of dkv with these flags.
+    fn start(&self, system: &str, dkv_flags: &str) -> Result<Cluster> {
+        match system {
+            "etcd" => Cluster::start("etcd", LARGE_QUOTA),
+            _ => Cluster::start(&self.dkv, &format!("serve {dkv_flags}")),
+        }
+    }
+
+    fn measure(&self, part: Part) -> Result<()> {
+        let length = Duration::from_secs(self.seconds);
+        match part {
+            Part::Disks => {
+                for sync_time in SYNC_TIMES {
+                    for system in ["dkv", "etcd"] {
+                        let result = disks::measure(self.start(system, "")?, sync_time, length)?;
+                        println!("syncs of {} s, {system}: {result}", sync_time.as_secs_f64());
+                    }
+                }
+            }
+            Part::Link => {
+                for system in ["dkv", "etcd"] {
+                    println!("40 Mbit/s, {system}: {}", link::measure(self.start(system, "")?, length)?);
+                }
+            }
+            Part::Memory => {
+                for limit in &self.limits {
+                    for store in &self.stores {
+                        let cluster =
+                            self.start(store, &format!("--engine={store} --memory-limit={limit}MiB"))?;
+                        let result = memory::measure(cluster, limit << 20, self.value_bytes)?;
+                        println!("{limit} MiB, {store}: {result}");
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Replaces this process with one in a new network namespace, so that the thin link slows no other program.
+fn enter_own_network() -> Result<()> {
+    let mut unshare = Command::new("unshare");
+    unshare.arg("--net").arg(env::current_exe()?).args(env::args_os().skip(1));
+    unshare.env(OWN_NETWORK, "1");
+    // Cargo sets this for the checkers. The members would inherit it, and large pages would raise their memory use.
+    unshare.env_remove("MIMALLOC_ALLOW_LARGE_OS_PAGES");
+    Err(format!("cannot run unshare: {}", unshare.exec()).into())
+}
+
+fn measure_all(options: &Options) -> Result<()> {
+    if env::var_os(OWN_NETWORK).is_none() {
+        return enter_own_network();
+    }
+    run("ip", "link set lo up mtu 1500")?;
+    options.parts.iter().try_for_each(|&part| options.measure(part))
+}
+
+fn main() -> ExitCode {
+    // Cargo adds the flag `--bench`.
+    let options = Options::parse_from(env::args().filter(|argument| argument != "--bench"));
+    match measure_all(&options) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("error: {error}");
+            ExitCode::from(2)
+        }
+    }
+}
