@@ -135,19 +135,7 @@ pub(super) fn complete<A: clap::Args>(
     of_process.extend(process::variables(variables));
     merge.notices = values::strip_variables(&mut of_process);
     of_process.into_iter().try_for_each(|found| merge.add(found))?;
-    if let Some(path) =
-        merge.values.get(FILE).and_then(|found| found.value.clone()).filter(|it| !it.is_empty())
-    {
-        let settings = file::read(Path::new(&path))?;
-        if settings.is_empty() {
-            merge.notices.push(format!("the configuration file {} has no settings", path.display()));
-        }
-        let unknown_max = merge.unknown.len() + UNKNOWN_KEYS_MAX;
-        settings.into_iter().try_for_each(|found| merge.add(found))?;
-        if let Some(Unknown { found, .. }) = merge.unknown.get(unknown_max) {
-            return Err(found.invalid(format!("a file can have at most {UNKNOWN_KEYS_MAX} unknown keys")));
-        }
-    }
+    merge.add_file()?;
     let (arguments, notices, origins) = merge.finish()?;
     let matches = command.try_get_matches_from(arguments).map_err(|error| match error.kind() {
         clap::error::ErrorKind::ArgumentConflict => {
@@ -170,14 +158,40 @@ struct Merge<'a> {
 impl<'a> Merge<'a> {
     /// The command's flag for a setting.
     fn flag(&self, Found { setting, source, .. }: &Found) -> Option<&'a Arg> {
-        let flags =
-            || self.command.get_arguments().filter(|flag| *source == Source::Flag || !flag.is_hide_set());
-        let exact = flags().find(|flag| flag.get_long() == Some(setting));
-        if etcd::treatment(setting).is_none() {
-            return exact.filter(|_| *source != Source::EtcdVariable);
+        let is_of_etcd = etcd::treatment(setting).is_some();
+        if *source == Source::EtcdVariable && !is_of_etcd {
+            return None;
         }
-        exact
-            .or_else(|| flags().find(|flag| flag.get_long().map(etcd::stable) == Some(etcd::stable(setting))))
+        let takes_hidden = *source == Source::Flag;
+        let flags =
+            Vec::from_iter(self.command.get_arguments().filter(|flag| takes_hidden || !flag.is_hide_set()));
+        if let Some(exact) = flags.iter().find(|flag| flag.get_long() == Some(setting)) {
+            return Some(*exact);
+        }
+        // Only the flags of etcd have a second spelling, with or without `experimental-`.
+        if !is_of_etcd {
+            return None;
+        }
+        let stable = etcd::stable(setting);
+        flags.into_iter().find(|flag| flag.get_long().map(etcd::stable) == Some(stable))
+    }
+
+    /// Adds the settings of the configuration file, if a flag or a variable has named one.
+    fn add_file(&mut self) -> Result<(), SettingsError> {
+        let Some(path) = self.values.get(FILE).and_then(|found| found.value.clone()) else { return Ok(()) };
+        if path.is_empty() {
+            return Ok(());
+        }
+        let settings = file::read(Path::new(&path))?;
+        if settings.is_empty() {
+            self.notices.push(format!("the configuration file {} has no settings", path.display()));
+        }
+        let unknown_max = self.unknown.len() + UNKNOWN_KEYS_MAX;
+        settings.into_iter().try_for_each(|found| self.add(found))?;
+        if let Some(Unknown { found, .. }) = self.unknown.get(unknown_max) {
+            return Err(found.invalid(format!("a file can have at most {UNKNOWN_KEYS_MAX} unknown keys")));
+        }
+        Ok(())
     }
 
     fn add(&mut self, mut found: Found) -> Result<(), SettingsError> {
@@ -199,7 +213,9 @@ impl<'a> Merge<'a> {
                 self.notices.push(format!("ignoring {}: a file cannot name another", found.place));
                 return Ok(());
             }
-            Source::Toml if found.setting == FILE => return self.add_unknown(found),
+            Source::Toml if found.setting == FILE => {
+                return Err(found.invalid("a file cannot name another".to_owned()));
+            }
             // etcd refuses an unknown flag too. The parser will suggest another.
             Source::Flag if !found.setting.starts_with(etcd::EXPERIMENTAL) => {}
             _ if !is_known => return self.add_unknown(found),
@@ -207,34 +223,38 @@ impl<'a> Merge<'a> {
         }
         let is_list = flag.is_some_and(|flag| flag.get_value_delimiter().is_some());
         if is_list && found.value.is_some() {
-            // A repeated list flag adds to the list in dkv, and replaces it in etcd.
-            let adds = self.program == Program::Dkv && found.source == Source::Flag;
-            let earlier =
-                self.values.get(&found.setting).filter(|_| adds).map(Found::text).unwrap_or_default();
-            found.value = Some(extend_list(&earlier, &found.text()).into());
+            found.value = Some(self.list_of(&found).into());
         }
-        match self.values.get(&found.setting).filter(|earlier| earlier.source > found.source) {
-            None => drop(self.values.insert(found.setting.clone(), found)),
-            Some(winner)
-                if self.program == Program::Etcd
-                    && found.source == Source::Yaml
-                    && !winner.is(&found.text()) =>
-            {
-                self.notices.push(format!(
-                    "{} overrides {}, whereas etcd would use the file",
-                    winner.place, found.place
-                ));
-            }
-            Some(_) => {}
-        }
+        self.keep_unless_overridden(found);
         Ok(())
+    }
+
+    /// The items of a list setting. A repeated list flag adds to the list in dkv, and replaces it in etcd.
+    fn list_of(&self, found: &Found) -> String {
+        let adds = self.program == Program::Dkv && found.source == Source::Flag;
+        let earlier = match self.values.get(&found.setting) {
+            Some(earlier) if adds => earlier.text(),
+            _ => String::new(),
+        };
+        extend_list(&earlier, &found.text())
+    }
+
+    /// Makes this the value of its setting, unless a source with a higher rank has set one.
+    fn keep_unless_overridden(&mut self, found: Found) {
+        let Some(winner) = self.values.get(&found.setting).filter(|earlier| earlier.source > found.source)
+        else {
+            self.values.insert(found.setting.clone(), found);
+            return;
+        };
+        let etcd_would_use_it = self.program == Program::Etcd && found.source == Source::Yaml;
+        if etcd_would_use_it && !winner.is(&found.text()) {
+            self.notices
+                .push(format!("{} overrides {}, whereas etcd would use the file", winner.place, found.place));
+        }
     }
 
     /// Keeps an unknown setting until it is clear which known ones are set.
     fn add_unknown(&mut self, found: Found) -> Result<(), SettingsError> {
-        if found.source == Source::Toml && !found.setting.starts_with(etcd::EXPERIMENTAL) {
-            return Err(found.invalid("there is no such setting".to_owned()));
-        }
         let outer = found.setting.split_once('.').filter(|_| found.source == Source::Yaml);
         if outer
             .is_some_and(|(outer, _)| self.command.get_arguments().any(|flag| flag.get_long() == Some(outer)))
@@ -433,6 +453,12 @@ mod tests {
         };
         refused("\nmilk-litres = \"much\"", "milk-litres: invalid value 'much' for '--milk-litres");
         refused("\nmilk = 3", "milk: there is no such setting");
+        refused(
+            "\nmilk_litres = 3",
+            "milk_litres: there is no such setting; the nearest known name is milk-litres",
+        );
+        refused("\nEgs = 3", "Egs: there is no such setting; the nearest known name is eggs");
+        refused("\nconfig-file = 'other'", "config-file: a file cannot name another");
         refused("\nsecret = 3", "secret: there is no such setting");
         refused("\nname = 1.5", "name: the value must be a string");
         refused("\nname = ", "");

@@ -1,6 +1,7 @@
-//! Decides about a setting that dkv does not know, where etcd would start with it.
+//! Decides about a setting that dkv does not know, and names the nearest known one.
 //!
-//! It gets a notice with the nearest known name. It is refused if it was probably meant to protect the member or its data.
+//! Where etcd would start with it, it gets a notice, unless it was probably meant to protect the member or its data.
+//! In a TOML file it is refused.
 
 use super::{Found, SettingsError, Source, etcd};
 
@@ -41,6 +42,11 @@ impl Unknown {
             known.iter().map(|name| (strsim::osa_distance(&letters, &self::letters(name)), *name));
         let (distance, nearest) = distances.min().expect("some names are known");
         let hint = format!("the nearest known name is {}", self.spell(nearest));
+
+        // etcd cannot read TOML, so this refusal cannot stop a configuration that works with etcd.
+        if *source == Source::Toml && !setting.starts_with(etcd::EXPERIMENTAL) {
+            return Err(self.found.invalid(format!("there is no such setting; {hint}")));
+        }
 
         let is_misspelt = distance <= if letters.len() < 10 { 1 } else { 2 };
         let is_variable = matches!(source, Source::EtcdVariable | Source::DkvVariable);

@@ -123,3 +123,24 @@ impl Builder {
         Config::from_arg_matches(&parser.try_get_matches_from(arguments)?)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_setting_is_parsed_like_its_flag() {
+        let builder = Builder::new("data").set("election-timeout", "2s").set("heartbeat-interval", "0.2s");
+        let config = builder.set("quota-backend-bytes", "1.5GiB").parse().expect("the values are valid");
+        assert_eq!(config.election_timeout, 2000);
+        assert_eq!(config.heartbeat_interval, 200);
+        assert_eq!(config.quota_backend_bytes, 3 << 29);
+    }
+
+    #[test]
+    fn an_unknown_setting_gets_a_hint() {
+        let error =
+            Builder::new("data").set("backup_to", "backups").parse().expect_err("the name is unknown");
+        assert!(headline(&error).ends_with("the nearest known name is --backup-to"), "{error}");
+    }
+}

@@ -17,6 +17,7 @@ use std::path::PathBuf;
 
 use clap::ArgAction::Set;
 use clap::builder::BoolishValueParser;
+use clap::error::ContextKind;
 
 use self::api::ApiFlags;
 use self::corruption::CorruptionFlags;
@@ -170,13 +171,13 @@ fn member_name(text: &str) -> Result<String, &'static str> {
     }
 }
 
-/// A clap error without its prefix and its usage text.
+/// A clap error on one line, without its prefix and its usage text.
 pub(crate) fn headline(error: &clap::Error) -> String {
     let text = error.to_string();
-    text.split("\n\n")
-        .next()
-        .unwrap_or_default()
-        .trim_start_matches("error: ")
-        .trim_end()
-        .replace("\n  ", " ")
+    let paragraph = text.split("\n\n").next().unwrap_or_default();
+    let line = paragraph.trim_start_matches("error: ").trim_end().replace("\n  ", " ");
+    match error.get(ContextKind::SuggestedArg) {
+        Some(nearest) => format!("{line}; the nearest known name is {nearest}"),
+        None => line,
+    }
 }
