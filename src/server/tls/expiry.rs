@@ -107,30 +107,44 @@ pub(crate) fn watch(link_files: Vec<(PathBuf, Kind)>) -> io::Result<mpsc::Sender
     if link_files.is_empty() && in_use().is_empty() {
         return Ok(stop);
     }
-    let read = |(file, kind): &(PathBuf, Kind)| {
-        let found = certificates(file).inspect_err(|error| tracing::warn!("{error}; links cannot connect"));
-        Validity::of(file, *kind, &found.unwrap_or_default())
-    };
-    let check = move || {
-        let mut links = (Vec::new(), Arc::default());
-        let mut logged = BTreeSet::new();
-        let mut since = Instant::now();
-        loop {
-            let stamps = Vec::from_iter(link_files.iter().map(|(file, _)| stamp(file)));
-            if stamps != links.0 {
-                links = (stamps, track(link_files.iter().flat_map(read).collect()));
-            }
-            if since.elapsed() >= DAY {
-                logged = BTreeSet::new();
-                since = Instant::now();
-            }
-            let warnings = BTreeSet::from_iter(in_use().iter().filter_map(|it| it.warning(ASN1Time::now())));
-            warnings.difference(&logged).for_each(|warning| tracing::warn!("{warning}"));
-            logged = warnings;
-            if stopped.recv_timeout(CHECK_INTERVAL) != Err(mpsc::RecvTimeoutError::Timeout) {
-                return;
-            }
+    threads::spawn("expiry", move || log_warnings(&link_files, &stopped))?;
+    Ok(stop)
+}
+
+fn log_warnings(link_files: &[(PathBuf, Kind)], stopped: &mpsc::Receiver<()>) {
+    let mut link_stamps = Vec::new();
+    // The periods of the links count as in use for as long as this holds them.
+    let mut _link_periods = Arc::default();
+    let mut logged = BTreeSet::new();
+    let mut day_start = Instant::now();
+    loop {
+        let stamps = Vec::from_iter(link_files.iter().map(|(file, _)| stamp(file)));
+        if stamps != link_stamps {
+            link_stamps = stamps;
+            _link_periods = track(read_link_periods(link_files));
         }
-    };
-    threads::spawn("expiry", check).map(|_| stop)
+        if day_start.elapsed() >= DAY {
+            logged.clear();
+            day_start = Instant::now();
+        }
+        let warnings = BTreeSet::from_iter(in_use().iter().filter_map(|it| it.warning(ASN1Time::now())));
+        for warning in warnings.difference(&logged) {
+            tracing::warn!("{warning}");
+        }
+        logged = warnings;
+        if stopped.recv_timeout(CHECK_INTERVAL) != Err(mpsc::RecvTimeoutError::Timeout) {
+            return;
+        }
+    }
+}
+
+fn read_link_periods(link_files: &[(PathBuf, Kind)]) -> Vec<Validity> {
+    let mut periods = Vec::new();
+    for (file, kind) in link_files {
+        match certificates(file) {
+            Ok(found) => periods.extend(Validity::of(file, *kind, &found)),
+            Err(error) => tracing::warn!("{error}; links cannot connect"),
+        }
+    }
+    periods
 }

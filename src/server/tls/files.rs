@@ -25,7 +25,8 @@ pub(super) fn stamp(path: &Path) -> Stamp {
 
 pub(crate) fn read(path: &Path) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    if File::open(path)?.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)? as u64 > FILE_BYTES_MAX {
+    File::open(path)?.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > FILE_BYTES_MAX {
         return Err(io::Error::other(format!("the file exceeds the limit of {} MiB", FILE_BYTES_MAX >> 20)));
     }
     Ok(bytes)
@@ -55,11 +56,12 @@ fn content(path: &Path) -> Result<Vec<u8>, CredentialsError> {
 
 /// The certificates in a PEM file. There is at least one.
 pub(crate) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, CredentialsError> {
-    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text(&content(path)?).as_bytes()).collect();
-    found
-        .ok()
-        .filter(|found| !found.is_empty())
-        .ok_or_else(|| CredentialsError::NoCertificate(path.to_owned()))
+    let pem = text(&content(path)?);
+    let parsed: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
+    match parsed {
+        Ok(found) if !found.is_empty() => Ok(found),
+        _ => Err(CredentialsError::NoCertificate(path.to_owned())),
+    }
 }
 
 /// The file with the CAs that the operating system trusts, if it has one.

@@ -26,15 +26,16 @@ use std::time::{Duration, Instant};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
-use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
+use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, TrustAnchor};
 use tokio_rustls::rustls::{ClientConfig, RootCertStore, ServerConfig};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 pub use self::error::{CredentialsError, EXPIRED, HandshakeError, explain};
+use self::files::Stamp;
 pub(crate) use self::files::{certificates, read as read_file, read_pem, system_authorities};
 pub(crate) use self::issue::certificate_parameters;
 pub(crate) use self::names::{AllowedNames, ClientName, names_host};
-pub(crate) use self::policy::Policy;
+pub(crate) use self::policy::{KeyPair, Policy};
 use self::refusals::Ends;
 use self::turns::in_turns;
 
@@ -94,6 +95,55 @@ pub(crate) struct Configs {
     _periods: Arc<[expiry::Validity]>,
 }
 
+/// The last valid content of the files.
+struct Loaded {
+    configs: Configs,
+    /// When a reload last ended, or was reported as stuck.
+    checked_at: Instant,
+}
+
+/// The thread that reloads the files of some [`Credentials`].
+struct Reloader {
+    files: Files,
+    policy: Policy,
+    protocols: &'static [&'static [u8]],
+    loaded: Arc<Mutex<Loaded>>,
+}
+
+impl Reloader {
+    /// Reloads the files when they no longer match `stamps`, and at least once per `interval`.
+    fn run(self, mut stamps: Vec<Stamp>, interval: Duration, stopped: &mpsc::Receiver<()>) {
+        let mut read_at = Instant::now();
+        while stopped.recv_timeout(POLL_INTERVAL.min(interval)) == Err(RecvTimeoutError::Timeout) {
+            let current = self.policy.stamps(&self.files);
+            let has_changed = current != stamps;
+            if has_changed || read_at.elapsed() >= interval {
+                stamps = current;
+                read_at = Instant::now();
+                self.reload(has_changed);
+            }
+        }
+    }
+
+    fn reload(&self, has_changed: bool) {
+        // Every handshake takes the lock, and a read may hang. So the files are read first.
+        let read = self.policy.read(&self.files, self.protocols);
+        if let Err(error) = &read {
+            tracing::warn!("{error}; the previous files stay in use");
+        }
+        let mut loaded = self.loaded.lock().expect("the lock is not poisoned");
+        loaded.checked_at = Instant::now();
+        let Ok(configs) = read else { return };
+        loaded.configs = configs;
+        if has_changed {
+            tracing::info!(
+                "reloaded {} and the other TLS files of its port",
+                self.files.certificate.display()
+            );
+        }
+    }
+}
+
 /// A certificate with its key, and the trusted CAs. The files are reloaded when they change. If a reload fails,
 /// the previous contents stay in use.
 pub struct Credentials {
@@ -102,8 +152,7 @@ pub struct Credentials {
     pub(crate) names_users: bool,
     /// Whether the port also serves clients that do not use TLS.
     pub(crate) allows_plain_text: bool,
-    /// The last valid content of the files, and when a reload last ended or was reported as stuck.
-    loaded: Arc<Mutex<(Configs, Instant)>>,
+    loaded: Arc<Mutex<Loaded>>,
     /// Dropping this ends the reloading thread.
     _stop: mpsc::Sender<()>,
 }
@@ -131,6 +180,11 @@ impl Credentials {
         policy: Policy,
         protocols: &'static [&'static [u8]],
     ) -> Result<Credentials, CredentialsError> {
+        // A port without a CA asks for no certificate, and the checks of the flags refuse these settings for it.
+        if files.authorities.is_none() {
+            assert_eq!(policy.names, AllowedNames::Any, "nothing would check the names");
+            assert!(policy.revocation_list.is_none(), "nothing would check the revocation list");
+        }
         Credentials::load_every(RELOAD_INTERVAL, files, policy, protocols)
     }
 
@@ -140,39 +194,17 @@ impl Credentials {
         policy: Policy,
         protocols: &'static [&'static [u8]],
     ) -> Result<Credentials, CredentialsError> {
-        let mut stamps = policy.stamps(&files);
-        let mut read_at = Instant::now();
-        let loaded = Arc::new(Mutex::new((policy.read(&files, protocols)?, Instant::now())));
+        // A file may change while it is read. With the stamps from before the read, the reloader notices that.
+        let stamps = policy.stamps(&files);
+        let configs = policy.read(&files, protocols)?;
+        let loaded = Arc::new(Mutex::new(Loaded { configs, checked_at: Instant::now() }));
         let certificate = files.certificate.clone();
-        let shared = Arc::clone(&loaded);
-        let (stop, stopped) = mpsc::channel();
         let names_users = policy.names_users;
-        let reload = move || {
-            while stopped.recv_timeout(POLL_INTERVAL.min(interval)) == Err(RecvTimeoutError::Timeout) {
-                let current = policy.stamps(&files);
-                let has_changed = current != stamps;
-                if !has_changed && read_at.elapsed() < interval {
-                    continue;
-                }
-                stamps = current;
-                read_at = Instant::now();
-                let read = policy.read(&files, protocols);
-                let read =
-                    read.inspect_err(|error| tracing::warn!("{error}; the previous files stay in use"));
-                let mut loaded = shared.lock().expect("the lock is not poisoned");
-                loaded.1 = Instant::now();
-                if let Ok(configs) = read {
-                    loaded.0 = configs;
-                    if has_changed {
-                        tracing::info!(
-                            "reloaded {} and the other TLS files of its port",
-                            files.certificate.display()
-                        );
-                    }
-                }
-            }
-        };
-        threads::spawn("certificates", reload).map_err(CredentialsError::Thread)?;
+
+        let (stop, stopped) = mpsc::channel();
+        let reloader = Reloader { files, policy, protocols, loaded: Arc::clone(&loaded) };
+        threads::spawn("certificates", move || reloader.run(stamps, interval, &stopped))
+            .map_err(CredentialsError::Thread)?;
         Ok(Credentials { certificate, names_users, allows_plain_text: false, loaded, _stop: stop })
     }
 
@@ -186,14 +218,14 @@ impl Credentials {
     /// The last valid content of the files.
     pub(crate) fn configs(&self) -> Configs {
         let mut loaded = self.loaded.lock().expect("the lock is not poisoned");
-        if loaded.1.elapsed() > 2 * RELOAD_INTERVAL {
-            loaded.1 = Instant::now();
+        if loaded.checked_at.elapsed() > 2 * RELOAD_INTERVAL {
+            loaded.checked_at = Instant::now();
             let path = self.certificate.display();
             tracing::warn!(
                 "reloading {path}, its key or its CA file is stuck; the previous files stay in use"
             );
         }
-        loaded.0.clone()
+        loaded.configs.clone()
     }
 
     /// Performs the server side of a TLS handshake. Returns the stream, and the client's certificate if one
@@ -246,21 +278,25 @@ pub(crate) fn host(address: &str) -> Option<ServerName<'static>> {
 #[must_use]
 pub fn is_for_servers(certificate: &CertificateDer<'_>) -> bool {
     let Ok((_, certificate)) = x509_parser::parse_x509_certificate(certificate) else { return false };
-    // One that does not say what it is for is for everything.
-    certificate
-        .extended_key_usage()
-        .is_ok_and(|usage| usage.is_none_or(|usage| usage.value.any || usage.value.server_auth))
+    match certificate.extended_key_usage() {
+        Ok(Some(usage)) => usage.value.any || usage.value.server_auth,
+        Ok(None) => true,
+        Err(_) => false,
+    }
 }
 
 /// Whether two PEM certificates describe the same CA, with the same subject and public key.
 #[must_use]
 pub fn is_same_authority(one: &str, other: &str) -> bool {
-    let authority = |text: &str| {
-        let mut store = RootCertStore::empty();
-        store.add(CertificateDer::from_pem_slice(text.as_bytes()).ok()?).ok()?;
-        store.roots.pop()
-    };
-    authority(one).is_some_and(|found| Some(found) == authority(other))
+    let (Some(one), Some(other)) = (trust_anchor(one), trust_anchor(other)) else { return false };
+    one == other
+}
+
+fn trust_anchor(pem: &str) -> Option<TrustAnchor<'static>> {
+    let certificate = CertificateDer::from_pem_slice(pem.as_bytes()).ok()?;
+    let mut store = RootCertStore::empty();
+    store.add(certificate).ok()?;
+    store.roots.pop()
 }
 
 #[cfg(test)]
@@ -308,7 +344,7 @@ mod tests {
     fn await_reload(credentials: &Credentials) {
         for _ in 0..2 {
             let start = Instant::now();
-            while credentials.loaded.lock().expect("the lock is not poisoned").1 <= start {
+            while credentials.loaded.lock().expect("the lock is not poisoned").checked_at <= start {
                 std::thread::sleep(Duration::from_millis(1));
             }
         }

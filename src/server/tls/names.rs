@@ -34,7 +34,8 @@ impl AllowedNames {
         match self {
             AllowedNames::Any => true,
             AllowedNames::Common(names) => {
-                ClientName::of(certificate).is_some_and(|found| names.iter().any(|name| **name == *found.0))
+                let Some(ClientName(found)) = ClientName::of(certificate) else { return false };
+                names.iter().any(|name| **name == *found)
             }
             AllowedNames::Hosts(hosts) => hosts.iter().any(|host| names_host(certificate, host)),
         }

@@ -1,17 +1,27 @@
 //! The TLS settings of a port beyond its [`Files`], and the rustls configurations that both result in.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use sha2::{Digest, Sha256};
+use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
-use tokio_rustls::rustls::{self, ALL_VERSIONS, ClientConfig, RootCertStore, ServerConfig};
+use tokio_rustls::rustls::server::danger::ClientCertVerifier;
+use tokio_rustls::rustls::{self, ClientConfig, RootCertStore, ServerConfig};
 
 use super::expiry::{Kind, Validity, track};
-use super::files::{Stamp, certificates, key, revoked_serials, stamp};
+use super::files::{self, Stamp, certificates, revoked_serials, stamp};
 use super::suites::Suites;
 use super::verifier::{Incoming, Outgoing, Revoked};
 use super::{AllowedNames, Configs, CredentialsError, Files, is_for_servers};
+
+/// The PEM files of a certificate and of its private key.
+#[derive(Clone, Debug)]
+pub(crate) struct KeyPair {
+    pub(crate) certificate: PathBuf,
+    pub(crate) key: PathBuf,
+}
 
 /// The default accepts every certificate from the trusted CAs, with every supported suite.
 #[derive(Clone, Debug, Default)]
@@ -20,7 +30,7 @@ pub(crate) struct Policy {
     pub(crate) names: AllowedNames,
     pub(crate) revocation_list: Option<PathBuf>,
     /// The certificate and key for outgoing connections, if they have their own.
-    pub(crate) client_pair: Option<(PathBuf, PathBuf)>,
+    pub(crate) client_pair: Option<KeyPair>,
     /// CAs that only outgoing connections trust.
     pub(crate) server_authorities: Option<PathBuf>,
     /// Whether outgoing connections accept every certificate.
@@ -29,93 +39,136 @@ pub(crate) struct Policy {
     pub(crate) names_users: bool,
 }
 
-fn invalid_pair(certificate: &Path, key: &Path) -> impl Fn(rustls::Error) -> CredentialsError {
-    |source| CredentialsError::InvalidKeyPair {
-        certificate: certificate.to_owned(),
-        key: key.to_owned(),
-        source,
+/// The content of a [`KeyPair`]: what this end presents in a handshake.
+struct Presented {
+    paths: KeyPair,
+    /// At least one certificate. This end's own comes first.
+    chain: Vec<CertificateDer<'static>>,
+    key: PrivateKeyDer<'static>,
+}
+
+impl Presented {
+    /// Adds the dates of the certificates to `periods`.
+    fn read(paths: KeyPair, periods: &mut Vec<Validity>) -> Result<Presented, CredentialsError> {
+        let chain = certificates(&paths.certificate)?;
+        let key = files::key(&paths.key)?;
+        periods.extend(Validity::of(&paths.certificate, Kind::Certificate, &chain));
+        Ok(Presented { paths, chain, key })
     }
+
+    fn invalid(&self, source: rustls::Error) -> CredentialsError {
+        let KeyPair { certificate, key } = self.paths.clone();
+        CredentialsError::InvalidKeyPair { certificate, key, source }
+    }
+}
+
+fn invalid_authority(
+    path: &Path,
+    source: impl std::error::Error + Send + Sync + 'static,
+) -> CredentialsError {
+    CredentialsError::InvalidAuthority { path: path.to_owned(), source: source.into() }
+}
+
+/// The CAs in a file. Adds their dates to `periods`.
+fn read_authorities(path: &Path, periods: &mut Vec<Validity>) -> Result<RootCertStore, CredentialsError> {
+    let authorities = certificates(path)?;
+    periods.extend(Validity::of(path, Kind::Authority, &authorities));
+    let mut roots = RootCertStore::empty();
+    for authority in authorities {
+        roots.add(authority).map_err(|error| invalid_authority(path, error))?;
+    }
+    Ok(roots)
 }
 
 impl Policy {
     /// A value that changes when any of the files does.
     pub(super) fn stamps(&self, files: &Files) -> Vec<Stamp> {
-        let outgoing = self.client_pair.iter().flat_map(|(certificate, key)| [certificate, key]);
-        let optional =
-            [&files.authorities, &self.server_authorities, &self.revocation_list].into_iter().flatten();
-        [&files.certificate, &files.key]
-            .into_iter()
-            .chain(outgoing)
-            .chain(optional)
-            .map(|path| stamp(path))
-            .collect()
+        let mut paths = vec![&files.certificate, &files.key];
+        if let Some(pair) = &self.client_pair {
+            paths.extend([&pair.certificate, &pair.key]);
+        }
+        paths.extend(&files.authorities);
+        paths.extend(&self.server_authorities);
+        paths.extend(&self.revocation_list);
+        paths.into_iter().map(|path| stamp(path)).collect()
     }
 
     /// Reads all files. The new configurations resume no earlier session, so a revoked certificate cannot return by one.
     pub(super) fn read(&self, files: &Files, protocols: &[&[u8]]) -> Result<Configs, CredentialsError> {
-        let chain = certificates(&files.certificate)?;
-        let own_key = key(&files.key)?;
+        let mut periods = Vec::new();
+        let own_paths = KeyPair { certificate: files.certificate.clone(), key: files.key.clone() };
+        let own = Presented::read(own_paths, &mut periods)?;
         let secret =
-            Sha256::new_with_prefix("dkv secret").chain_update(own_key.secret_der()).finalize().into();
-        let mut periods = Validity::of(&files.certificate, Kind::Certificate, &chain);
-        let revoked =
-            self.revocation_list.as_deref().map(|path| revoked_serials(path, &mut periods)).transpose()?;
-        let revoked = Arc::new(Revoked(revoked.unwrap_or_default()));
-        let provider = Arc::new(self.suites.provider());
-        let mut versions = ALL_VERSIONS.to_vec();
-        versions.retain(|version| provider.cipher_suites.iter().any(|suite| suite.version() == *version));
+            Sha256::new_with_prefix("dkv secret").chain_update(own.key.secret_der()).finalize().into();
+        let serials = match &self.revocation_list {
+            Some(path) => revoked_serials(path, &mut periods)?,
+            None => BTreeSet::new(),
+        };
+        let revoked = Arc::new(Revoked(serials));
 
         let mut roots = RootCertStore::empty();
         let mut incoming = WebPkiClientVerifier::no_client_auth();
         if let Some(path) = &files.authorities {
-            let invalid = |source| CredentialsError::InvalidAuthority { path: path.clone(), source };
-            let authorities = certificates(path)?;
-            periods.extend(Validity::of(path, Kind::Authority, &authorities));
-            for authority in authorities {
-                roots.add(authority).map_err(|error| invalid(error.into()))?;
-            }
-            let chains =
-                WebPkiClientVerifier::builder_with_provider(roots.clone().into(), Arc::clone(&provider));
-            let chains = chains.build().map_err(|error| invalid(error.into()))?;
+            roots = read_authorities(path, &mut periods)?;
+            let provider = Arc::new(self.suites.provider());
+            let builder = WebPkiClientVerifier::builder_with_provider(roots.clone().into(), provider);
+            let chains = builder.build().map_err(|error| invalid_authority(path, error))?;
             incoming =
                 Arc::new(Incoming { chains, revoked: Arc::clone(&revoked), names: self.names.clone() });
         }
-        let mut server = ServerConfig::builder_with_provider(Arc::clone(&provider))
-            .with_protocol_versions(&versions)
-            .and_then(|server| {
-                server
-                    .with_client_cert_verifier(incoming)
-                    .with_single_cert(chain.clone(), own_key.clone_key())
-            })
-            .map_err(invalid_pair(&files.certificate, &files.key))?;
-        server.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
+        let server = self.server_config(&own, incoming, protocols).map_err(|error| own.invalid(error))?;
 
-        let (chain, own_key, invalid) = match &self.client_pair {
-            Some((chain, own_key)) => (certificates(chain)?, key(own_key)?, invalid_pair(chain, own_key)),
-            None => (chain, own_key, invalid_pair(&files.certificate, &files.key)),
+        let outgoing = match &self.client_pair {
+            Some(paths) => Presented::read(paths.clone(), &mut periods)?,
+            None => own,
         };
-        periods.extend(
-            self.client_pair.iter().flat_map(|(path, _)| Validity::of(path, Kind::Certificate, &chain)),
-        );
-        let dials_as_client = self.client_pair.is_some() && !is_for_servers(&chain[0]);
         if let Some(path) = &self.server_authorities {
             roots.add_parsable_certificates(certificates(path)?);
         }
-        let roots = (!self.trusts_any_server).then(|| Arc::new(roots));
-        let outgoing =
-            Arc::new(Outgoing { roots, revoked, algorithms: provider.signature_verification_algorithms });
-        let client = ClientConfig::builder_with_provider(provider)
-            .with_protocol_versions(&versions)
-            .map(|client| client.dangerous().with_custom_certificate_verifier(outgoing))
-            .and_then(|client| client.with_client_auth_cert(chain, own_key))
-            .map_err(invalid)?;
+        let client =
+            self.client_config(&outgoing, roots, revoked).map_err(|error| outgoing.invalid(error))?;
+
+        // Members have certificates of the same kind, so one that dials with a client-only certificate must admit such
+        // certificates too. A list of allowed names keeps ordinary clients out by itself.
+        let dials_as_client = self.client_pair.is_some() && !is_for_servers(&outgoing.chain[0]);
+        let admits_client_only = dials_as_client || self.names != AllowedNames::Any;
         Ok(Configs {
             server: Arc::new(server),
             client: Arc::new(client),
             secret,
             verifies_clients: files.authorities.is_some(),
-            admits_client_only: dials_as_client || self.names != AllowedNames::Any,
+            admits_client_only,
             _periods: track(periods),
         })
+    }
+
+    fn server_config(
+        &self,
+        presented: &Presented,
+        verifier: Arc<dyn ClientCertVerifier>,
+        protocols: &[&[u8]],
+    ) -> Result<ServerConfig, rustls::Error> {
+        let mut server = ServerConfig::builder_with_provider(Arc::new(self.suites.provider()))
+            .with_protocol_versions(&self.suites.versions())?
+            .with_client_cert_verifier(verifier)
+            .with_single_cert(presented.chain.clone(), presented.key.clone_key())?;
+        server.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
+        Ok(server)
+    }
+
+    fn client_config(
+        &self,
+        presented: &Presented,
+        roots: RootCertStore,
+        revoked: Arc<Revoked>,
+    ) -> Result<ClientConfig, rustls::Error> {
+        let provider = Arc::new(self.suites.provider());
+        let roots = if self.trusts_any_server { None } else { Some(Arc::new(roots)) };
+        let verifier = Outgoing { roots, revoked, algorithms: provider.signature_verification_algorithms };
+        ClientConfig::builder_with_provider(provider)
+            .with_protocol_versions(&self.suites.versions())?
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(verifier))
+            .with_client_auth_cert(presented.chain.clone(), presented.key.clone_key())
     }
 }

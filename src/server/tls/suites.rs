@@ -1,7 +1,7 @@
 //! The TLS versions and cipher suites that a member offers, under the names that etcd uses.
 
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
-use tokio_rustls::rustls::{CipherSuite, SupportedCipherSuite};
+use tokio_rustls::rustls::{ALL_VERSIONS, CipherSuite, SupportedCipherSuite, SupportedProtocolVersion};
 
 /// A version of TLS.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -50,6 +50,15 @@ pub(crate) fn is_weak(name: &str) -> bool {
     name.starts_with("TLS_") && ["TLS_RSA_", "_CBC_", "_RC4_"].iter().any(|part| name.contains(part))
 }
 
+/// The supported suite with this name.
+fn find(wanted: &str) -> Result<SupportedCipherSuite, SuitesError> {
+    // Go also knows the ChaCha20 suites without their hash.
+    let suffix = if wanted.ends_with("_POLY1305") { "_SHA256" } else { "" };
+    let full_name = format!("{wanted}{suffix}");
+    let found = provider().cipher_suites.into_iter().find(|suite| name(suite) == full_name);
+    found.ok_or_else(|| SuitesError::Unknown(wanted.to_owned()))
+}
+
 impl Default for Suites {
     fn default() -> Suites {
         Suites(provider().cipher_suites)
@@ -62,23 +71,22 @@ impl Suites {
         if min > max {
             return Err(SuitesError::NoVersion);
         }
-        let Suites(mut all) = Suites::default();
+        let Suites(mut enabled) = Suites::default();
+        enabled.retain(|suite| (min..=max).contains(&version(suite)));
+        if names.is_empty() {
+            return Ok(Suites(enabled));
+        }
+
         let mut named = Vec::new();
         for wanted in names.iter().filter(|name| !is_weak(name)) {
-            // Go also knows the ChaCha20 suites without their hash.
-            let suffix = if wanted.ends_with("_POLY1305") { "_SHA256" } else { "" };
-            let found = all.iter().find(|suite| name(suite) == format!("{wanted}{suffix}"));
-            named.push(*found.ok_or_else(|| SuitesError::Unknown(wanted.clone()))?);
+            named.push(find(wanted)?);
         }
-        all.retain(|suite| (min..=max).contains(&version(suite)));
-        if names.is_empty() {
-            return Ok(Suites(all));
-        } else if !named.iter().any(|suite| all.contains(suite)) {
+        if !named.iter().any(|suite| enabled.contains(suite)) {
             return Err(SuitesError::NoSuite);
         }
         let keeps_tls13 = named.iter().all(|suite| version(suite) == Version::Tls12);
-        all.retain(|suite| named.contains(suite) || (keeps_tls13 && version(suite) == Version::Tls13));
-        Ok(Suites(all))
+        enabled.retain(|suite| named.contains(suite) || (keeps_tls13 && version(suite) == Version::Tls13));
+        Ok(Suites(enabled))
     }
 
     /// QUIC protects its first packets with one fixed suite of TLS 1.3 (RFC 9001 §5.2).
@@ -88,6 +96,13 @@ impl Suites {
 
     pub(crate) fn is_restricted(&self) -> bool {
         self.0 != Suites::default().0
+    }
+
+    /// The versions of TLS that have an enabled suite.
+    pub(super) fn versions(&self) -> Vec<&'static SupportedProtocolVersion> {
+        let mut versions = ALL_VERSIONS.to_vec();
+        versions.retain(|version| self.0.iter().any(|suite| suite.version() == *version));
+        versions
     }
 
     pub(super) fn provider(&self) -> CryptoProvider {

@@ -5,6 +5,9 @@ use std::path::Path;
 
 use super::files;
 
+/// The signs that begin a comment.
+const COMMENT: [char; 2] = ['#', ';'];
+
 /// Reads UTF-8, or UTF-16 with a byte order mark, with the line ends of any system.
 pub(crate) fn read(path: &Path) -> io::Result<String> {
     Ok(files::text(&files::read(path)?).replace('\r', "\n"))
@@ -19,14 +22,30 @@ pub(crate) fn trim(text: &str) -> &str {
 ///
 /// A shell removes these from a file of variables. Docker and Kubernetes pass them on, and systemd passes the comment.
 pub(crate) fn bare(value: &str) -> &str {
-    const COMMENT: [char; 2] = ['#', ';'];
-    let inside = |quote: char| {
-        let (inside, rest) = trim(value).strip_prefix(quote)?.split_once(quote)?;
-        (rest.is_empty() || rest.trim_start().starts_with(COMMENT)).then_some(inside)
-    };
-    let mut before_signs = value.match_indices(COMMENT).map(|(at, _)| &value[..at]);
-    let before_comment = before_signs.find(|before| before.ends_with(char::is_whitespace));
-    inside('"').or_else(|| inside('\'')).unwrap_or(trim(before_comment.unwrap_or(value)))
+    if let Some(inside) = inside_quotes(value) {
+        return inside;
+    }
+    trim(before_comment(value))
+}
+
+/// The text between two quotes, if nothing but a comment follows them.
+fn inside_quotes(value: &str) -> Option<&str> {
+    let value = trim(value);
+    let quote = ['"', '\''].into_iter().find(|quote| value.starts_with(*quote))?;
+    let (inside, rest) = value.strip_prefix(quote)?.split_once(quote)?;
+    let is_whole_value = rest.is_empty() || rest.trim_start().starts_with(COMMENT);
+    is_whole_value.then_some(inside)
+}
+
+/// A value may contain the signs of a comment, so only a sign after white space begins one.
+fn before_comment(value: &str) -> &str {
+    for (at, _) in value.match_indices(COMMENT) {
+        let before = &value[..at];
+        if before.ends_with(char::is_whitespace) {
+            return before;
+        }
+    }
+    value
 }
 
 #[cfg(test)]

@@ -60,7 +60,10 @@ impl ClientCertVerifier for Incoming {
     ) -> Result<ClientCertVerified, Error> {
         let verified = self.chains.verify_client_cert(own, intermediates, now)?;
         self.revoked.check(own, intermediates)?;
-        if self.names.admit(own) { Ok(verified) } else { Err(CertificateError::NotValidForName.into()) }
+        if !self.names.admit(own) {
+            return Err(CertificateError::NotValidForName.into());
+        }
+        Ok(verified)
     }
 
     fn verify_tls12_signature(
@@ -115,7 +118,8 @@ impl ServerCertVerifier for Outgoing {
             )?;
             verify_server_name(&parsed, host)?;
         }
-        self.revoked.check(own, intermediates).map(|()| ServerCertVerified::assertion())
+        self.revoked.check(own, intermediates)?;
+        Ok(ServerCertVerified::assertion())
     }
 
     fn verify_tls12_signature(

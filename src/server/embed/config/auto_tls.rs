@@ -4,10 +4,12 @@
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
+
+use tokio_rustls::rustls::pki_types::ServerName;
 
 use crate::server::node::disk::Directory;
-use crate::server::tls::{self, names_host};
+use crate::server::tls::{self, KeyPair, names_host};
 
 /// The name is hidden, so a data directory that holds nothing else still counts as empty.
 const DIRECTORY: &str = ".auto-tls";
@@ -16,31 +18,36 @@ const DIRECTORY: &str = ".auto-tls";
 const RENEWAL_DAYS: i64 = 30;
 
 /// Returns the certificate and the key called `name`. Issues them unless they are valid for loopback and all `urls`.
-pub(super) fn ensure(data: &Path, name: &str, urls: &[String], years: u32) -> io::Result<(PathBuf, PathBuf)> {
+pub(super) fn ensure(data: &Path, name: &str, urls: &[String], years: u32) -> io::Result<KeyPair> {
     let directory = data.join(DIRECTORY);
-    let [certificate, key] = ["crt", "key"].map(|kind| directory.join(format!("{name}.{kind}")));
+    let certificate = directory.join(format!("{name}.crt"));
+    let key = directory.join(format!("{name}.key"));
     let addresses = urls.iter().filter_map(|url| url.rsplit("://").next());
     let hosts: Vec<_> =
         addresses.chain(["localhost:0", "127.0.0.1:0", "[::1]:0"]).filter_map(tls::host).collect();
-    let is_usable = tls::certificates(&certificate).is_ok_and(|chain| {
-        let parsed = x509_parser::parse_x509_certificate(&chain[0]).ok();
-        let left = parsed.and_then(|(_, parsed)| parsed.validity().time_to_expiration());
-        left.is_some_and(|left| left.whole_days() >= RENEWAL_DAYS)
-            && hosts.iter().all(|host| names_host(&chain[0], host))
-    });
-    if !is_usable || !key.exists() {
-        let _lock = Directory::take(data)?;
-        let hosts: Vec<_> = hosts.iter().map(|host| host.to_str().into_owned()).collect();
-        let pair = rcgen::KeyPair::generate().map_err(io::Error::other)?;
-        let parameters = tls::certificate_parameters(name, &hosts, 365 * years).map_err(io::Error::other)?;
-        let issued = parameters.self_signed(&pair).map_err(io::Error::other)?;
-        fs::create_dir_all(&directory)?;
-        // A crash must not leave the old certificate beside the new key.
-        write(&certificate, "", 0o644)?;
-        write(&key, &pair.serialize_pem(), 0o600)?;
-        write(&certificate, &issued.pem(), 0o644)?;
+    if is_usable(&certificate, &hosts) && key.exists() {
+        return Ok(KeyPair { certificate, key });
     }
-    Ok((certificate, key))
+
+    let _lock = Directory::take(data)?;
+    let hosts: Vec<_> = hosts.iter().map(|host| host.to_str().into_owned()).collect();
+    let pair = rcgen::KeyPair::generate().map_err(io::Error::other)?;
+    let parameters = tls::certificate_parameters(name, &hosts, 365 * years).map_err(io::Error::other)?;
+    let issued = parameters.self_signed(&pair).map_err(io::Error::other)?;
+    fs::create_dir_all(&directory)?;
+    // The next start keeps any usable certificate, so a crash must not leave the old one beside the new key.
+    write(&certificate, "", 0o644)?;
+    write(&key, &pair.serialize_pem(), 0o600)?;
+    write(&certificate, &issued.pem(), 0o644)?;
+    Ok(KeyPair { certificate, key })
+}
+
+/// Whether the file has a certificate that names all `hosts` and needs no renewal yet.
+fn is_usable(certificate: &Path, hosts: &[ServerName<'_>]) -> bool {
+    let Ok(chain) = tls::certificates(certificate) else { return false };
+    let Ok((_, parsed)) = x509_parser::parse_x509_certificate(&chain[0]) else { return false };
+    let Some(left) = parsed.validity().time_to_expiration() else { return false };
+    left.whole_days() >= RENEWAL_DAYS && hosts.iter().all(|host| names_host(&chain[0], host))
 }
 
 fn write(path: &Path, text: &str, mode: u32) -> io::Result<()> {

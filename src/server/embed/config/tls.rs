@@ -11,7 +11,7 @@ use crate::server::client::{LinkTls, LinkTlsError};
 use crate::server::node::durations::{Unit, time_in};
 use crate::server::tls::expiry::Kind;
 use crate::server::tls::suites::{Suites, SuitesError, Version, is_weak};
-use crate::server::tls::{self, AllowedNames, Credentials, CredentialsError, Files, Policy};
+use crate::server::tls::{self, AllowedNames, Credentials, CredentialsError, Files, KeyPair, Policy};
 
 /// The ALPN protocols of the client port, in order of preference.
 const CLIENT_PROTOCOLS: &[&[u8]] = &[b"h2", b"http/1.1"];
@@ -146,6 +146,19 @@ pub(crate) enum TlsFlagsError {
     Link(#[from] LinkTlsError),
 }
 
+/// Checks that a certificate and its key are both set, or neither.
+fn key_pair(
+    prefix: &'static str,
+    certificate: Option<PathBuf>,
+    key: Option<PathBuf>,
+) -> Result<Option<KeyPair>, TlsFlagsError> {
+    match (certificate, key) {
+        (Some(certificate), Some(key)) => Ok(Some(KeyPair { certificate, key })),
+        (None, None) => Ok(None),
+        _ => Err(TlsFlagsError::IncompleteKeyPair { prefix }),
+    }
+}
+
 /// Checks that the flags of one port are complete. Returns `None` if the port uses plain text.
 fn files(
     prefix: &'static str,
@@ -154,18 +167,20 @@ fn files(
     authorities: Option<PathBuf>,
     requires_certificate: bool,
 ) -> Result<Option<Files>, TlsFlagsError> {
-    match (certificate, key) {
-        (Some(certificate), Some(key)) if !requires_certificate || authorities.is_some() => {
-            Ok(Some(Files { certificate, key, authorities }))
+    let Some(KeyPair { certificate, key }) = key_pair(prefix, certificate, key)? else {
+        // A port in plain text checks no certificates, so it would serve the callers that these flags must keep out.
+        if requires_certificate {
+            return Err(TlsFlagsError::MissingKeyPair { prefix, flag: "client-cert-auth" });
         }
-        (Some(_), Some(_)) => Err(TlsFlagsError::MissingAuthority { prefix }),
-        (None, None) if !requires_certificate && authorities.is_none() => Ok(None),
-        (None, None) => {
-            let flag = if requires_certificate { "client-cert-auth" } else { "trusted-ca-file" };
-            Err(TlsFlagsError::MissingKeyPair { prefix, flag })
+        if authorities.is_some() {
+            return Err(TlsFlagsError::MissingKeyPair { prefix, flag: "trusted-ca-file" });
         }
-        _ => Err(TlsFlagsError::IncompleteKeyPair { prefix }),
+        return Ok(None);
+    };
+    if requires_certificate && authorities.is_none() {
+        return Err(TlsFlagsError::MissingAuthority { prefix });
     }
+    Ok(Some(Files { certificate, key, authorities }))
 }
 
 fn version(text: &str) -> Result<Version, &'static str> {
@@ -180,18 +195,25 @@ fn allowed_hosts(hosts: &[String]) -> Result<AllowedNames, TlsFlagsError> {
     if hosts.is_empty() {
         return Ok(AllowedNames::Any);
     }
-    let parse = |host: &String| host.clone().try_into().map_err(|_| TlsFlagsError::InvalidHost(host.clone()));
-    hosts.iter().map(parse).collect::<Result<_, _>>().map(AllowedNames::Hosts)
+    let mut names = Vec::new();
+    for host in hosts {
+        let name = host.clone().try_into().map_err(|_| TlsFlagsError::InvalidHost(host.clone()))?;
+        names.push(name);
+    }
+    Ok(AllowedNames::Hosts(names))
 }
 
 impl MemberTls {
     /// The peer certificate, if peers would refuse it when they dial this address.
     pub(crate) fn peer_certificate_without(&self, address: &str) -> Option<&Path> {
+        // Members with self-signed certificates accept every certificate, whatever host it names.
+        if self.peer_auto_tls {
+            return None;
+        }
         let file = self.peer_cert_file.as_deref()?;
         let host = tls::host(address)?;
-        let is_refused =
-            !self.peer_auto_tls && !tls::names_host(tls::certificates(file).ok()?.first()?, &host);
-        is_refused.then_some(file)
+        let chain = tls::certificates(file).ok()?;
+        if tls::names_host(chain.first()?, &host) { None } else { Some(file) }
     }
 
     /// Checks how the flags combine, and puts self-signed certificates in the place of missing ones. Call this first.
@@ -202,94 +224,140 @@ impl MemberTls {
         client_urls: &[String],
         uses_quic: bool,
     ) -> Result<Vec<String>, TlsFlagsError> {
-        let mut warnings = Vec::new();
-        for (prefix, is_automatic, has_files) in [
-            ("", &mut self.auto_tls, self.cert_file.is_some() || self.key_file.is_some()),
-            ("peer-", &mut self.peer_auto_tls, self.peer_cert_file.is_some() || self.peer_key_file.is_some()),
-        ] {
-            if *is_automatic && has_files {
-                *is_automatic = false;
-                warnings.push(format!("--{prefix}cert-file takes the place of --{prefix}auto-tls"));
-            }
-        }
-        self.check_combinations()?;
-        if !self.suites()?.allow_quic() && uses_quic {
+        let mut warnings = self.prefer_files_to_auto_tls();
+        self.check_exclusions()?;
+        self.check_client_port()?;
+        self.check_peer_port()?;
+        let suites = self.suites()?;
+        if uses_quic && !suites.allow_quic() {
             return Err(TlsFlagsError::QuicNeedsTls13);
         }
-        let issue = |name, urls| {
-            auto_tls::ensure(directory, name, urls, self.self_signed_cert_validity)
-                .map(|(certificate, key)| (Some(certificate), Some(key)))
-                .map_err(|source| TlsFlagsError::SelfSigned { directory: directory.to_owned(), source })
-        };
+
         if self.auto_tls {
-            (self.cert_file, self.key_file) = issue("client", client_urls)?;
+            let pair = self.self_signed(directory, "client", client_urls)?;
+            self.cert_file = Some(pair.certificate);
+            self.key_file = Some(pair.key);
         }
         if self.peer_auto_tls {
-            (self.peer_cert_file, self.peer_key_file) = issue("peer", &[])?;
+            let pair = self.self_signed(directory, "peer", &[])?;
+            self.peer_cert_file = Some(pair.certificate);
+            self.peer_key_file = Some(pair.key);
         }
-        warnings.extend(self.weaknesses());
+        warnings.extend(self.weaknesses(&suites));
         Ok(warnings)
     }
 
-    /// Refuses a restriction that could not be enforced.
-    fn check_combinations(&self) -> Result<(), TlsFlagsError> {
-        let client_ca = ("trusted-ca-file", self.trusted_ca_file.is_some());
-        let peer_ca = ("peer-trusted-ca-file", self.peer_trusted_ca_file.is_some());
-        let peer_names = ("peer-cert-allowed-cn", !self.peer_cert_allowed_cn.is_empty());
-        let peer_hosts = ("peer-cert-allowed-hostname", !self.peer_cert_allowed_hostname.is_empty());
-        let automatic = ("peer-auto-tls", self.peer_auto_tls);
-        let peer_auth = ("peer-client-cert-auth", self.peer_client_cert_auth);
-        for (one, other) in [(peer_names, peer_hosts), (automatic, peer_ca), (automatic, peer_auth)] {
-            if one.1 && other.1 {
-                return Err(TlsFlagsError::Excludes(one.0, other.0));
-            }
+    /// Turns self-signed certificates off for each port that has files of its own. Returns warnings.
+    fn prefer_files_to_auto_tls(&mut self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        let has_client_files = self.cert_file.is_some() || self.key_file.is_some();
+        if self.auto_tls && has_client_files {
+            self.auto_tls = false;
+            warnings.push("--cert-file takes the place of --auto-tls".to_owned());
         }
-        for ((flag, is_set), (needed, is_present)) in [
-            (("client-cert-allowed-hostname", !self.client_cert_allowed_hostname.is_empty()), client_ca),
-            (("client-crl-file", self.client_crl_file.is_some()), client_ca),
-            (
-                ("client-cert-file", self.client_cert_file.is_some()),
-                ("cert-file", self.cert_file.is_some() || self.auto_tls),
-            ),
-            (peer_names, peer_ca),
-            (peer_hosts, peer_ca),
-            (("peer-crl-file", self.peer_crl_file.is_some()), peer_ca),
-            (
-                ("peer-client-cert-file", self.peer_client_cert_file.is_some()),
-                ("peer-cert-file", self.peer_cert_file.is_some()),
-            ),
-        ] {
-            if is_set && !is_present {
-                return Err(TlsFlagsError::Needs(flag, needed));
-            }
+        let has_peer_files = self.peer_cert_file.is_some() || self.peer_key_file.is_some();
+        if self.peer_auto_tls && has_peer_files {
+            self.peer_auto_tls = false;
+            warnings.push("--peer-cert-file takes the place of --peer-auto-tls".to_owned());
+        }
+        warnings
+    }
+
+    /// Refuses flags that contradict each other.
+    fn check_exclusions(&self) -> Result<(), TlsFlagsError> {
+        if !self.peer_cert_allowed_cn.is_empty() && !self.peer_cert_allowed_hostname.is_empty() {
+            return Err(TlsFlagsError::Excludes("peer-cert-allowed-cn", "peer-cert-allowed-hostname"));
+        }
+        // No CA has signed a self-signed certificate, so members that verify their peers would refuse each other.
+        if self.peer_auto_tls && self.peer_trusted_ca_file.is_some() {
+            return Err(TlsFlagsError::Excludes("peer-auto-tls", "peer-trusted-ca-file"));
+        }
+        if self.peer_auto_tls && self.peer_client_cert_auth {
+            return Err(TlsFlagsError::Excludes("peer-auto-tls", "peer-client-cert-auth"));
         }
         Ok(())
     }
 
+    /// Refuses a flag of the client port that would have no effect.
+    fn check_client_port(&self) -> Result<(), TlsFlagsError> {
+        // A port without a CA asks for no certificate, so it cannot enforce a restriction on certificates.
+        let has_authority = self.trusted_ca_file.is_some();
+        if !self.client_cert_allowed_hostname.is_empty() && !has_authority {
+            return Err(TlsFlagsError::Needs("client-cert-allowed-hostname", "trusted-ca-file"));
+        }
+        if self.client_crl_file.is_some() && !has_authority {
+            return Err(TlsFlagsError::Needs("client-crl-file", "trusted-ca-file"));
+        }
+        let uses_tls = self.cert_file.is_some() || self.auto_tls;
+        if self.client_cert_file.is_some() && !uses_tls {
+            return Err(TlsFlagsError::Needs("client-cert-file", "cert-file"));
+        }
+        Ok(())
+    }
+
+    /// The same for the peer port.
+    fn check_peer_port(&self) -> Result<(), TlsFlagsError> {
+        let has_authority = self.peer_trusted_ca_file.is_some();
+        if !self.peer_cert_allowed_cn.is_empty() && !has_authority {
+            return Err(TlsFlagsError::Needs("peer-cert-allowed-cn", "peer-trusted-ca-file"));
+        }
+        if !self.peer_cert_allowed_hostname.is_empty() && !has_authority {
+            return Err(TlsFlagsError::Needs("peer-cert-allowed-hostname", "peer-trusted-ca-file"));
+        }
+        if self.peer_crl_file.is_some() && !has_authority {
+            return Err(TlsFlagsError::Needs("peer-crl-file", "peer-trusted-ca-file"));
+        }
+        if self.peer_client_cert_file.is_some() && self.peer_cert_file.is_none() {
+            return Err(TlsFlagsError::Needs("peer-client-cert-file", "peer-cert-file"));
+        }
+        Ok(())
+    }
+
+    fn self_signed(&self, directory: &Path, name: &str, urls: &[String]) -> Result<KeyPair, TlsFlagsError> {
+        auto_tls::ensure(directory, name, urls, self.self_signed_cert_validity)
+            .map_err(|source| TlsFlagsError::SelfSigned { directory: directory.to_owned(), source })
+    }
+
     /// Where the flags do less than an operator may expect.
-    fn weaknesses(&self) -> impl Iterator<Item = String> {
-        let chain = self.peer_client_cert_file.as_deref().and_then(|path| tls::certificates(path).ok());
+    fn weaknesses(&self, suites: &Suites) -> Vec<String> {
+        let mut warnings = Vec::new();
+        if self.peer_auto_tls {
+            warnings.push(String::from(
+                "--peer-auto-tls encrypts peer traffic but authenticates no peer: `dkv cert` issues \
+                 certificates that do",
+            ));
+        }
+        if self.lacks_peer_authority() {
+            warnings.push(String::from(
+                "the peer port authenticates no peer, and this member connects only to peers with a \
+                 certificate from one of the system's CAs: set --peer-trusted-ca-file",
+            ));
+        }
         let allows_any = self.peer_cert_allowed_cn.is_empty() && self.peer_cert_allowed_hostname.is_empty();
-        let warnings = [
-            self.peer_auto_tls.then_some(
-                "--peer-auto-tls encrypts peer traffic but authenticates no peer: `dkv cert` issues certificates that do",
-            ),
-            self.lacks_peer_authority().then_some(
-                "the peer port authenticates no peer, and this member connects only to peers with a certificate from \
-                 one of the system's CAs: set --peer-trusted-ca-file",
-            ),
-            (allows_any && chain.is_some_and(|chain| !tls::is_for_servers(&chain[0]))).then_some(
-                "--peer-client-cert-file is for clients only, so every client certificate from the peer CA is \
-                 accepted as a peer: set --peer-cert-allowed-cn",
-            ),
-            (self.geo_trusted_ca_file.is_some() && self.suites().is_ok_and(|suites| suites.is_restricted())).then_some(
-                "TLS versions and cipher suites do not restrict outgoing links: set them at the linked clusters too",
-            ),
-        ];
-        let weak = self.cipher_suites.iter().filter(|name| is_weak(name));
-        let weak =
-            weak.map(|name| format!("the cipher suite {name:?} stays off: it lacks forward secrecy or AEAD"));
-        warnings.into_iter().flatten().map(str::to_owned).chain(weak)
+        if allows_any && self.dials_peers_as_client() {
+            warnings.push(String::from(
+                "--peer-client-cert-file is for clients only, so every client certificate from the peer CA \
+                 is accepted as a peer: set --peer-cert-allowed-cn",
+            ));
+        }
+        if self.geo_trusted_ca_file.is_some() && suites.is_restricted() {
+            warnings.push(String::from(
+                "TLS versions and cipher suites do not restrict outgoing links: set them at the linked \
+                 clusters too",
+            ));
+        }
+        for name in self.cipher_suites.iter().filter(|name| is_weak(name)) {
+            warnings.push(format!("the cipher suite {name:?} stays off: it lacks forward secrecy or AEAD"));
+        }
+        warnings
+    }
+
+    /// Whether `--peer-client-cert-file` is a certificate for clients only.
+    fn dials_peers_as_client(&self) -> bool {
+        let Some(path) = &self.peer_client_cert_file else { return false };
+        // `for_members` reads the file again, and reports it if it is unreadable.
+        let Ok(chain) = tls::certificates(path) else { return false };
+        !tls::is_for_servers(&chain[0])
     }
 
     fn lacks_peer_authority(&self) -> bool {
@@ -314,19 +382,20 @@ impl MemberTls {
     /// The credentials of the client port, if it uses TLS.
     pub(crate) fn for_clients(&self) -> Result<Option<Credentials>, TlsFlagsError> {
         let MemberTls { cert_file, key_file, trusted_ca_file, client_cert_auth, .. } = self.clone();
-        let outgoing =
-            files("client-", self.client_cert_file.clone(), self.client_key_file.clone(), None, false)?;
+        let client_pair = key_pair("client-", self.client_cert_file.clone(), self.client_key_file.clone())?;
         let policy = Policy {
             suites: self.suites()?,
             names: allowed_hosts(&self.client_cert_allowed_hostname)?,
             revocation_list: self.client_crl_file.clone(),
-            client_pair: outgoing.map(|pair| (pair.certificate, pair.key)),
+            client_pair,
             server_authorities: None,
             trusts_any_server: false,
             names_users: client_cert_auth,
         };
-        let files = files("", cert_file, key_file, trusted_ca_file, client_cert_auth)?;
-        Ok(files.map(|files| Credentials::load_with(files, policy, CLIENT_PROTOCOLS)).transpose()?)
+        let Some(files) = files("", cert_file, key_file, trusted_ca_file, client_cert_auth)? else {
+            return Ok(None);
+        };
+        Ok(Some(Credentials::load_with(files, policy, CLIENT_PROTOCOLS)?))
     }
 
     /// The files for links to other clusters, if any are set.
@@ -347,22 +416,29 @@ impl MemberTls {
             self.clone();
         let certificate = self.peer_client_cert_file.clone();
         let key = self.peer_client_key_file.clone();
-        let outgoing = files("peer-client-", certificate, key, None, false)?;
+        let client_pair = key_pair("peer-client-", certificate, key)?;
+        let server_authorities = if self.lacks_peer_authority() { tls::system_authorities() } else { None };
         let policy = Policy {
             suites: self.suites()?,
-            names: match &self.peer_cert_allowed_cn[..] {
-                [] => allowed_hosts(&self.peer_cert_allowed_hostname)?,
-                names => AllowedNames::Common(names.to_vec()),
-            },
+            names: self.allowed_peer_names()?,
             revocation_list: self.peer_crl_file.clone(),
-            client_pair: outgoing.map(|pair| (pair.certificate, pair.key)),
+            client_pair,
             names_users: false,
-            server_authorities: self.lacks_peer_authority().then(tls::system_authorities).flatten(),
+            server_authorities,
             trusts_any_server: self.peer_auto_tls,
         };
         let files =
             files("peer-", peer_cert_file, peer_key_file, peer_trusted_ca_file, peer_client_cert_auth)?;
-        Ok(files.map(|files| Credentials::load_with(files, policy, &[])).transpose()?)
+        let Some(files) = files else { return Ok(None) };
+        Ok(Some(Credentials::load_with(files, policy, &[])?))
+    }
+
+    fn allowed_peer_names(&self) -> Result<AllowedNames, TlsFlagsError> {
+        if self.peer_cert_allowed_cn.is_empty() {
+            return allowed_hosts(&self.peer_cert_allowed_hostname);
+        }
+        assert!(self.peer_cert_allowed_hostname.is_empty(), "`prepare` refuses both lists together");
+        Ok(AllowedNames::Common(self.peer_cert_allowed_cn.clone()))
     }
 }
 
@@ -373,10 +449,12 @@ fn link_tls(
     certificate: Option<PathBuf>,
     key: Option<PathBuf>,
 ) -> Result<Option<LinkTls>, TlsFlagsError> {
-    let identity = files(prefix, certificate, key, None, false)?.map(|it| (it.certificate, it.key));
-    let Some(authorities) = authorities else {
-        return identity.map_or(Ok(None), |_| Err(TlsFlagsError::MissingLinkAuthority { prefix }));
-    };
+    let pair = key_pair(prefix, certificate, key)?;
+    if pair.is_some() && authorities.is_none() {
+        return Err(TlsFlagsError::MissingLinkAuthority { prefix });
+    }
+    let Some(authorities) = authorities else { return Ok(None) };
+    let identity = pair.map(|pair| (pair.certificate, pair.key));
     let tls = LinkTls { prefix, authorities, identity };
     tls.check()?;
     Ok(Some(tls))
