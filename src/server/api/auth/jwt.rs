@@ -94,25 +94,21 @@ impl Jwt {
     /// Parses the value of `--auth-token`, and reads its files. Returns `None` for `simple`.
     pub(crate) fn parse(text: &str) -> Result<Option<Jwt>, JwtError> {
         let mut parts = text.split(',').map(str::trim);
-        let mut options = BTreeMap::new();
         match parts.next() {
             Some("simple" | "") => return Ok(None),
             Some("jwt") => {}
             _ => return Err(JwtError::Kind),
         }
-        for part in parts {
-            let (name, value) = part.split_once('=').unwrap_or_default();
-            if !["sign-method", "priv-key", "pub-key", "ttl"].contains(&name)
-                || options.insert(name, value).is_some()
-            {
-                return Err(JwtError::Option(part.to_owned()));
-            }
+        let options = parse_options(parts)?;
+        let ttl = match options.get("ttl") {
+            Some(text) => parse_duration(text).map_err(|_| JwtError::Ttl)?,
+            None => DEFAULT_TTL,
+        };
+        if ttl < Duration::from_secs(1) {
+            return Err(JwtError::Ttl);
         }
-        let option = |name: &str| options.get(name).copied().filter(|value| !value.is_empty());
-        let ttl = option("ttl").map_or(Ok(DEFAULT_TTL), parse_duration);
-        let ttl = ttl.ok().filter(|ttl| ttl.as_secs() > 0).ok_or(JwtError::Ttl)?;
-        let method = option("sign-method").ok_or(JwtError::Method)?;
-        let keys = Keys::read(method, option("priv-key"), option("pub-key"))?;
+        let method = *options.get("sign-method").ok_or(JwtError::Method)?;
+        let keys = Keys::read(method, options.get("priv-key").copied(), options.get("pub-key").copied())?;
         Ok(Some(Jwt { method: method.to_owned(), keys, ttl }))
     }
 
@@ -136,8 +132,44 @@ impl Jwt {
             Keys::Pair(public, _) => public.verify(message.as_bytes(), &signature).ok()?,
         }
         let (header, claims) = message.split_once('.')?;
-        let header: Value = serde_json::from_slice(&URL_SAFE_NO_PAD.decode(header).ok()?).ok()?;
-        URL_SAFE_NO_PAD.decode(claims).ok().filter(|_| header["alg"] == self.method)
+        let header = URL_SAFE_NO_PAD.decode(header).ok()?;
+        let header: Value = serde_json::from_slice(&header).ok()?;
+        if header["alg"] != self.method {
+            return None;
+        }
+        URL_SAFE_NO_PAD.decode(claims).ok()
+    }
+}
+
+/// The value of each `NAME=VALUE` option, by its name. An empty value counts as none.
+fn parse_options<'a>(parts: impl Iterator<Item = &'a str>) -> Result<BTreeMap<&'a str, &'a str>, JwtError> {
+    let mut options = BTreeMap::new();
+    for part in parts {
+        let (name, value) = part.split_once('=').unwrap_or_default();
+        let is_known = ["sign-method", "priv-key", "pub-key", "ttl"].contains(&name);
+        if !is_known || options.contains_key(name) {
+            return Err(JwtError::Option(part.to_owned()));
+        }
+        options.insert(name, value);
+    }
+    options.retain(|_, value| !value.is_empty());
+    Ok(options)
+}
+
+fn read_key_file(path: &str) -> Result<String, JwtError> {
+    read_pem(Path::new(path)).map_err(|error| JwtError::Read(path.to_owned(), error))
+}
+
+fn read_private_key(scheme: Scheme, path: &str) -> Result<PrivateKey, JwtError> {
+    let pem = read_key_file(path)?;
+    PrivateKey::parse(scheme, &pem).ok_or_else(|| JwtError::PrivateKey(path.to_owned()))
+}
+
+fn read_public_key(method: &str, path: &str) -> Result<Vec<u8>, JwtError> {
+    let pem = read_key_file(path)?;
+    match public_key(&pem) {
+        Some(key) if suits(method, &key) => Ok(key),
+        _ => Err(JwtError::PublicKey(path.to_owned())),
     }
 }
 
@@ -163,23 +195,13 @@ impl Keys {
             "EdDSA" => (Ed25519, &signature::ED25519),
             _ => return Err(JwtError::Method),
         };
-        let pem =
-            |path: &str| read_pem(Path::new(path)).map_err(|error| JwtError::Read(path.to_owned(), error));
-        let private = private
-            .map(|path| {
-                PrivateKey::parse(scheme, &pem(path)?).ok_or_else(|| JwtError::PrivateKey(path.to_owned()))
-            })
-            .transpose()?;
-        let public = public
-            .map(|path| {
-                public_key(&pem(path)?)
-                    .filter(|key| suits(method, key))
-                    .ok_or_else(|| JwtError::PublicKey(path.to_owned()))
-            })
-            .transpose()?;
-        let public = match (public, private.as_ref().map(PrivateKey::public_key)) {
+        let private = private.map(|path| read_private_key(scheme, path)).transpose()?;
+        let given = public.map(|path| read_public_key(method, path)).transpose()?;
+        let derived = private.as_ref().map(PrivateKey::public_key);
+        let public = match (given, derived) {
             (Some(given), Some(derived)) if given != derived => return Err(JwtError::Mismatch),
-            (given, derived) => given.or(derived).ok_or(JwtError::NoKey)?,
+            (Some(key), _) | (None, Some(key)) => key,
+            (None, None) => return Err(JwtError::NoKey),
         };
         Ok(Keys::Pair(UnparsedPublicKey::new(verification, public), private.map(Box::new)))
     }
@@ -230,7 +252,8 @@ impl PrivateKey {
         match self {
             PrivateKey::Rsa(pair, padding) => {
                 let mut signature = vec![0; pair.public().modulus_len()];
-                pair.sign(*padding, &SystemRandom::new(), message, &mut signature).ok().map(|()| signature)
+                pair.sign(*padding, &SystemRandom::new(), message, &mut signature).ok()?;
+                Some(signature)
             }
             PrivateKey::Ecdsa(pair) => Some(pair.sign(&SystemRandom::new(), message).ok()?.as_ref().to_vec()),
             PrivateKey::Ed25519(pair) => Some(pair.sign(message).as_ref().to_vec()),
@@ -245,7 +268,8 @@ fn split_ec_key(der: &[u8]) -> Option<(&[u8], BitString<'_>)> {
     let (rest, private) = Any::from_der(rest).ok()?;
     let (rest, _curve) = Any::from_der(rest).ok()?;
     let (_, public) = Any::from_der(rest).ok()?;
-    Some((private.data, BitString::from_der(public.data).ok()?.1))
+    let (_, public) = BitString::from_der(public.data).ok()?;
+    Some((private.data, public))
 }
 
 /// Whether a public key has the size that an algorithm needs. ring looks at the key only when it verifies a token.
@@ -260,11 +284,19 @@ fn suits(method: &str, key: &[u8]) -> bool {
 
 /// The first public key in a PEM file.
 fn public_key(pem: &str) -> Option<Vec<u8>> {
-    Pem::iter_from_buffer(pem.as_bytes()).map_while(Result::ok).find_map(|block| match block.label.as_str() {
+    Pem::iter_from_buffer(pem.as_bytes()).map_while(Result::ok).find_map(public_key_of_block)
+}
+
+fn public_key_of_block(block: Pem) -> Option<Vec<u8>> {
+    match block.label.as_str() {
         "RSA PUBLIC KEY" => Some(block.contents),
         "PUBLIC KEY" => {
-            Some(SubjectPublicKeyInfo::from_der(&block.contents).ok()?.1.subject_public_key.data.to_vec())
+            let (_, info) = SubjectPublicKeyInfo::from_der(&block.contents).ok()?;
+            Some(info.subject_public_key.data.to_vec())
         }
-        _ => Some(block.parse_x509().ok()?.public_key().subject_public_key.data.to_vec()),
-    })
+        _ => {
+            let certificate = block.parse_x509().ok()?;
+            Some(certificate.public_key().subject_public_key.data.to_vec())
+        }
+    }
 }

@@ -45,19 +45,19 @@ impl AuthService {
         headers: &HeaderMap,
         remote: &Remote,
     ) -> Option<Arc<Caller>> {
-        let token = headers.get(&TOKEN).or_else(|| headers.get(header::AUTHORIZATION));
-        match token.map(|token| token.as_bytes()).filter(|token| !token.is_empty()) {
-            Some(token) => Some(match self.tokens.recall(token, now()) {
-                Some(caller) => caller,
-                None => Box::pin(self.verify(path, token)).await,
-            }),
-            None => remote.caller.clone(),
+        let Some(token) = token_of(headers) else { return remote.caller.clone() };
+        if let Some(caller) = self.tokens.recall(token, now()) {
+            return Some(caller);
         }
+        // Most tokens are remembered, so the box keeps the state of this wait out of the future of every call.
+        Some(Box::pin(self.verify(path, token)).await)
     }
 
     async fn verify(&self, path: &str, token: &[u8]) -> Arc<Caller> {
-        // Another member may have issued it from a state that this member has yet to apply.
-        if self.tokens.issued(token) > Some(self.member.client.accounts().version) {
+        // Another member may have issued the token from a state that this member has yet to apply.
+        if let Some(issued) = self.tokens.issued(token)
+            && issued > self.member.client.accounts().version
+        {
             // The call is going to wait for the end of a replay. A valid token must not be judged before that.
             if !caller::is_served_behind(path) {
                 drop(self.member.local_view().await);
@@ -67,6 +67,12 @@ impl AuthService {
         let Summary { token_key, .. } = self.member.client.accounts();
         self.tokens.verify(token, &token_key, now()).unwrap_or_else(|| Arc::new(Caller::InvalidToken))
     }
+}
+
+/// The token of a request. An empty one counts as none.
+fn token_of(headers: &HeaderMap) -> Option<&[u8]> {
+    let value = headers.get(&TOKEN).or_else(|| headers.get(header::AUTHORIZATION))?;
+    if value.is_empty() { None } else { Some(value.as_bytes()) }
 }
 
 /// The time since 1970.

@@ -59,24 +59,24 @@ pub(super) fn random_bytes<const N: usize>() -> Result<[u8; N], Status> {
 }
 
 fn hash(password: &str) -> Result<Secret, Status> {
-    let hash = Argon2::default().hash_password_with_salt(password.as_bytes(), &random_bytes::<16>()?);
-    Ok(hash
-        .map_err(|error| Status::internal(format!("cannot hash the password: {error}")))?
-        .to_string()
-        .as_bytes()
-        .into())
+    let salt = random_bytes::<16>()?;
+    let hash = Argon2::default()
+        .hash_password_with_salt(password.as_bytes(), &salt)
+        .map_err(|error| Status::internal(format!("cannot hash the password: {error}")))?;
+    Ok(hash.to_string().as_bytes().into())
 }
 
 fn matches(password: &str, stored: Option<&Secret>) -> bool {
-    match stored.and_then(|stored| str::from_utf8(&stored.bytes).ok()) {
-        Some(stored) if stored.starts_with("$2") => bcrypt::verify(password, stored).unwrap_or(false),
-        Some(stored) => Argon2::default().verify_password(password.as_bytes(), stored).is_ok(),
-        None => {
-            // An unknown user takes as long as a wrong password.
-            drop(std::hint::black_box(hash(password)));
-            false
-        }
+    let Some(stored) = stored.and_then(|stored| str::from_utf8(&stored.bytes).ok()) else {
+        // A quick answer would reveal that the user does not exist, so this takes as long as a wrong password.
+        drop(std::hint::black_box(hash(password)));
+        return false;
+    };
+    // A user that came from etcd keeps its bcrypt hash.
+    if stored.starts_with("$2") {
+        return bcrypt::verify(password, stored).unwrap_or(false);
     }
+    Argon2::default().verify_password(password.as_bytes(), stored).is_ok()
 }
 
 impl Passwords {
@@ -93,7 +93,7 @@ impl Passwords {
     ) -> Result<(), Status> {
         let name = self.digests.hash_one(user) as u16;
         let failures = Arc::clone(&self.failures);
-        // A wrong password may be right after the next change.
+        // A wrong password may be right after the next change, so the digest includes the stored hash.
         let guess = self.digests.hash_one((user, &password, &stored));
         self.run(move || {
             let failures = || failures.lock().expect("no holder panics");
@@ -127,9 +127,10 @@ impl Failures {
     fn count_attempt(&mut self, guess: u64, now: Instant) -> Result<(), Status> {
         if self.wrong.contains(&guess) {
             return Err(wrong_password());
-        } else if self.in_a_row >= FREE_FAILURES
-            && self.last.is_some_and(|last| now < last + ATTEMPT_INTERVAL)
-        {
+        }
+        let has_free_failures = self.in_a_row < FREE_FAILURES;
+        let is_too_soon = self.last.is_some_and(|last| now < last + ATTEMPT_INTERVAL);
+        if !has_free_failures && is_too_soon {
             return Err(too_many_attempts());
         }
         self.in_a_row = self.in_a_row.saturating_add(1);

@@ -138,7 +138,8 @@ impl AuthService {
             _ if READS.contains(&method) => self.read_accounts(method, &request).await,
             _ => {
                 self.member.require_history("authentication").await?;
-                let header = self.change_accounts(self.change_of(method, &request).await?).await?;
+                let change = self.change_of(method, &request).await?;
+                let header = self.change_accounts(change).await?;
                 // The responses to all changes have only a header.
                 Ok(Encoded::of(&proto::AuthEnableResponse { header: Some(header) }))
             }
@@ -152,23 +153,28 @@ impl AuthService {
         request: proto::AuthenticateRequest,
     ) -> Result<proto::AuthenticateResponse, Status> {
         let mut is_current = self.member.catch_up().await;
-        let (summary, revision) = loop {
+        let LoginState { summary, revision, .. } = loop {
             self.create_token_key().await?;
             let before = self.login_state(&request.name).await?;
             let checked =
                 self.passwords.check(&request.name, request.password.clone(), before.password.clone()).await;
-            if !is_current && checked.as_ref().is_err_and(|error| error.code() == Code::InvalidArgument) {
+            // A member that lags may lack the latest password, so it refuses one only after it has caught up.
+            let is_refused = checked.as_ref().is_err_and(|error| error.code() == Code::InvalidArgument);
+            if is_refused && !is_current {
                 self.member.client.catch_up().await.map_err(|_| unconfirmed_password())?;
                 is_current = true;
             }
-            // The check takes long. A token that is revoked on arrival would end its client's watches.
+            // The check takes long, and the password may change meanwhile. The token would then be revoked on arrival,
+            // which ends its client's watches. So a check counts only if the password is still the same.
             let after = self.login_state(&request.name).await?;
-            if after.password == before.password && !after.summary.token_key.bytes.is_empty() {
-                break checked.map(|()| (after.summary, after.revision))?;
+            let has_token_key = !after.summary.token_key.bytes.is_empty();
+            if after.password == before.password && has_token_key {
+                checked?;
+                break after;
             }
         };
         let tokens = Arc::clone(&self.tokens);
-        // An RSA signature takes milliseconds.
+        // An RSA signature takes milliseconds, which would delay the other calls of this thread.
         let token = spawn_blocking(move || tokens.sign(&request.name, &summary, now()));
         let token = token.await.map_err(|_| errors::stopped())?.ok_or_else(verify_only)?;
         Ok(proto::AuthenticateResponse { header: Some(self.member.header(revision)), token })
@@ -196,31 +202,33 @@ impl AuthService {
     async fn read_accounts(&self, method: &str, request: &Encoded) -> Result<Encoded, Status> {
         let view = self.member.read().await?;
         let header = Some(self.member.header(view.position().revision));
-        let accounts = |need: Need<'_>| caller::require(&view, need).and_then(|()| Ok(Accounts::of(&view)?));
         Ok(match method {
             method::auth::USER_GET => {
                 let proto::AuthUserGetRequest { name } = request.parse()?;
-                let user = accounts(Need::ToBe(&name))?.users.remove(&name).ok_or(AuthError::UserNotFound)?;
+                caller::require(&view, Need::ToBe(&name))?;
+                let user = Accounts::of(&view)?.users.remove(&name).ok_or(AuthError::UserNotFound)?;
                 Encoded::of(&proto::AuthUserGetResponse { header, roles: Vec::from_iter(user.roles) })
             }
             method::auth::ROLE_GET => {
                 let proto::AuthRoleGetRequest { role } = request.parse()?;
-                let stored =
-                    accounts(Need::ToHave(&role))?.roles.remove(&role).ok_or(AuthError::RoleNotFound)?;
+                caller::require(&view, Need::ToHave(&role))?;
+                let stored = Accounts::of(&view)?.roles.remove(&role).ok_or(AuthError::RoleNotFound)?;
                 Encoded::of(&proto::AuthRoleGetResponse {
                     header,
                     perm: stored.iter().map(to_proto).collect(),
                 })
             }
             method::auth::USER_LIST => {
-                let users = accounts(Need::Root)?.users.into_keys().collect();
+                caller::require(&view, Need::Root)?;
+                let users = Accounts::of(&view)?.users.into_keys().collect();
                 Encoded::of(&proto::AuthUserListResponse { header, users })
             }
             method::auth::ROLE_LIST => {
-                let roles = accounts(Need::Root)?.roles.into_keys().collect();
+                caller::require(&view, Need::Root)?;
+                let roles = Accounts::of(&view)?.roles.into_keys().collect();
                 Encoded::of(&proto::AuthRoleListResponse { header, roles })
             }
-            _ => {
+            method::auth::AUTH_STATUS => {
                 // As in etcd, the call needs no login, but a client with a stale token learns that it must log in again.
                 if matches!(*caller::current(), Caller::Token { .. } | Caller::InvalidToken) {
                     caller::require(&view, Need::User)?;
@@ -228,6 +236,7 @@ impl AuthService {
                 let Summary { is_enabled: enabled, revision, .. } = Summary::of(&view)?;
                 Encoded::of(&proto::AuthStatusResponse { header, enabled, auth_revision: revision + 1 })
             }
+            _ => unreachable!("`call` passes only the methods in `READS`"),
         })
     }
 
@@ -277,10 +286,11 @@ impl AuthService {
                     permission: perm.and_then(of_proto).ok_or_else(no_permission_given)?,
                 }
             }
-            _ => {
+            method::auth::ROLE_REVOKE_PERMISSION => {
                 let proto::AuthRoleRevokePermissionRequest { role, key, range_end } = request.parse()?;
                 Change::RevokePermission { role, key: key.into(), range_end: range_end.into() }
             }
+            _ => unreachable!("the router passes only the methods that `serves` accepts"),
         })
     }
 

@@ -25,8 +25,11 @@ const TAG_BYTES: usize = 32;
 /// How many tokens a member remembers. Further tokens are verified at each use, and are not extended.
 const REMEMBERED_MAX: usize = 1 << 14;
 
-/// The caller and the expiry of each token.
-type Remembered = HashMap<Box<[u8]>, (Arc<Caller>, Duration)>;
+/// What a token with a valid signature stands for.
+struct Login {
+    caller: Arc<Caller>,
+    expiry: Duration,
+}
 
 /// The content of a JWT. The first three claims are etcd's.
 #[derive(Serialize, Deserialize)]
@@ -46,7 +49,7 @@ pub(in crate::server::api) struct Tokens {
     ttl: Duration,
     jwt: Option<Arc<Jwt>>,
     cluster: String,
-    remembered: Mutex<Remembered>,
+    remembered: Mutex<HashMap<Box<[u8]>, Login>>,
 }
 
 fn without_scheme(token: &[u8]) -> &[u8] {
@@ -54,7 +57,25 @@ fn without_scheme(token: &[u8]) -> &[u8] {
 }
 
 fn key_digest(key: &Secret) -> String {
-    URL_SAFE_NO_PAD.encode(&ring::digest::digest(&ring::digest::SHA256, &key.bytes).as_ref()[..12])
+    let digest = ring::digest::digest(&ring::digest::SHA256, &key.bytes);
+    URL_SAFE_NO_PAD.encode(&digest.as_ref()[..12])
+}
+
+fn hmac_key(key: &Secret) -> hmac::Key {
+    hmac::Key::new(hmac::HMAC_SHA256, &key.bytes)
+}
+
+/// Reads a simple token, if `key` has signed it.
+fn open_simple(token: &[u8], key: &Secret) -> Option<Login> {
+    let bytes = URL_SAFE_NO_PAD.decode(token).ok()?;
+    let (claims, tag) = bytes.split_last_chunk::<TAG_BYTES>()?;
+    hmac::verify(&hmac_key(key), claims, tag).ok()?;
+
+    let (issued, rest) = claims.split_first_chunk()?;
+    let (expiry, user) = rest.split_first_chunk()?;
+    let user = str::from_utf8(user).ok()?.to_owned();
+    let caller = Caller::Token { user, issued: u64::from_le_bytes(*issued) };
+    Some(Login { caller: Arc::new(caller), expiry: Duration::from_millis(u64::from_le_bytes(*expiry)) })
 }
 
 impl Tokens {
@@ -65,10 +86,13 @@ impl Tokens {
     /// The version that a token claims. Nothing is verified.
     pub(super) fn issued(&self, token: &[u8]) -> Option<u64> {
         if self.jwt.is_some() {
-            let claims = URL_SAFE_NO_PAD.decode(token.split(|byte| *byte == b'.').nth(1)?).ok()?;
-            return Some(serde_json::from_slice::<Claims>(&claims).ok()?.dkv_version);
+            let encoded = token.split(|byte| *byte == b'.').nth(1)?;
+            let json = URL_SAFE_NO_PAD.decode(encoded).ok()?;
+            let claims: Claims = serde_json::from_slice(&json).ok()?;
+            return Some(claims.dkv_version);
         }
-        URL_SAFE_NO_PAD.decode(without_scheme(token)).ok()?.first_chunk().copied().map(u64::from_le_bytes)
+        let bytes = URL_SAFE_NO_PAD.decode(without_scheme(token)).ok()?;
+        Some(u64::from_le_bytes(*bytes.first_chunk()?))
     }
 
     /// Returns `None` if the member has only the public key for JWTs.
@@ -86,56 +110,62 @@ impl Tokens {
         }
         let expiry = u64::try_from(now.saturating_add(self.ttl).as_millis()).unwrap_or(u64::MAX);
         let claims = [&accounts.version.to_le_bytes()[..], &expiry.to_le_bytes(), user.as_bytes()].concat();
-        let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &accounts.token_key.bytes), &claims);
+        let tag = hmac::sign(&hmac_key(&accounts.token_key), &claims);
         Some(URL_SAFE_NO_PAD.encode([&claims, tag.as_ref()].concat()))
     }
 
     /// The caller of a token that was verified before and has not expired.
     pub(super) fn recall(&self, token: &[u8], now: Duration) -> Option<Arc<Caller>> {
         let mut remembered = self.remembered.lock().expect("no holder panics");
-        let (caller, expiry) = remembered.get_mut(token).filter(|(_, expiry)| now < *expiry)?;
-        *expiry = self.after_use(*expiry, now);
-        Some(Arc::clone(caller))
+        let login = remembered.get_mut(token)?;
+        if now >= login.expiry {
+            return None;
+        }
+        login.expiry = self.after_use(login.expiry, now);
+        Some(Arc::clone(&login.caller))
     }
 
     fn after_use(&self, expiry: Duration, now: Duration) -> Duration {
         if self.jwt.is_some() { expiry } else { now.saturating_add(self.ttl) }
     }
 
+    /// The caller of a token that this cluster has signed and that has not expired.
     pub(super) fn verify(&self, token: &[u8], key: &Secret, now: Duration) -> Option<Arc<Caller>> {
-        let (caller, expiry) = self.open(without_scheme(token), key).filter(|(_, expiry)| now < *expiry)?;
-        let caller = Arc::new(caller);
-        let mut remembered = self.remembered.lock().expect("no holder panics");
-        if remembered.len() >= REMEMBERED_MAX {
-            remembered.retain(|_, (_, expiry)| now < *expiry);
+        // The key is empty until the cluster has created it, and any client could sign with an empty key.
+        if key.bytes.is_empty() {
+            return None;
         }
-        if remembered.len() < REMEMBERED_MAX {
-            remembered.insert(token.into(), (Arc::clone(&caller), self.after_use(expiry, now)));
+        let Login { caller, expiry } = match &self.jwt {
+            Some(jwt) => self.open_jwt(jwt, without_scheme(token), key)?,
+            None => open_simple(without_scheme(token), key)?,
+        };
+        if now >= expiry {
+            return None;
         }
+        self.remember(token, Login { caller: Arc::clone(&caller), expiry: self.after_use(expiry, now) }, now);
         Some(caller)
     }
 
-    /// The caller and the expiry of a token that this cluster has signed.
-    fn open(&self, token: &[u8], key: &Secret) -> Option<(Caller, Duration)> {
-        // Any client could sign with an empty key.
-        if key.bytes.is_empty() {
+    /// Reads a JWT, if this cluster has signed it.
+    fn open_jwt(&self, jwt: &Jwt, token: &[u8], key: &Secret) -> Option<Login> {
+        let claims: Claims = serde_json::from_slice(&jwt.verify(token)?).ok()?;
+        // Clusters may share their key files, so a valid signature does not show which one issued the token.
+        let is_own = claims.dkv_cluster == self.cluster && claims.dkv_key == key_digest(key);
+        if !is_own {
             return None;
-        } else if let Some(jwt) = &self.jwt {
-            let claims: Claims = serde_json::from_slice(&jwt.verify(token)?).ok()?;
-            let is_own = claims.dkv_cluster == self.cluster && claims.dkv_key == key_digest(key);
-            let caller = Caller::Token { user: claims.username, issued: claims.dkv_version };
-            return is_own.then_some((caller, Duration::from_secs(claims.exp)));
         }
-        let bytes = URL_SAFE_NO_PAD.decode(token).ok()?;
-        let (claims, tag) = bytes.split_last_chunk::<TAG_BYTES>()?;
-        hmac::verify(&hmac::Key::new(hmac::HMAC_SHA256, &key.bytes), claims, tag).ok()?;
-        let (issued, rest) = claims.split_first_chunk()?;
-        let (expiry, user) = rest.split_first_chunk()?;
-        let caller = Caller::Token {
-            user: str::from_utf8(user).ok()?.to_owned(),
-            issued: u64::from_le_bytes(*issued),
-        };
-        Some((caller, Duration::from_millis(u64::from_le_bytes(*expiry))))
+        let caller = Caller::Token { user: claims.username, issued: claims.dkv_version };
+        Some(Login { caller: Arc::new(caller), expiry: Duration::from_secs(claims.exp) })
+    }
+
+    fn remember(&self, token: &[u8], login: Login, now: Duration) {
+        let mut remembered = self.remembered.lock().expect("no holder panics");
+        if remembered.len() >= REMEMBERED_MAX {
+            remembered.retain(|_, other| now < other.expiry);
+        }
+        if remembered.len() < REMEMBERED_MAX {
+            remembered.insert(token.into(), login);
+        }
     }
 }
 

@@ -161,7 +161,10 @@ async fn open(
         return Ok(Opened { stream, service: Service::Nothing, uses_tls: false, name: None });
     }
     let (stream, certificate) = credentials.accept_on(ends, stream).await?;
-    let name = certificate.as_ref().filter(|_| credentials.names_users).and_then(ClientName::of);
+    let name = match &certificate {
+        Some(certificate) if credentials.names_users => ClientName::of(certificate),
+        _ => None,
+    };
     Ok(Opened { stream, service, uses_tls: true, name })
 }
 

@@ -65,6 +65,10 @@ impl Context {
         let caller = self.caller.as_deref().unwrap_or(&Caller::Anonymous);
         Ok(self.policy.check(&*view, caller, self.held.get().map(Arc::as_ref))?)
     }
+
+    fn recheck(&self) -> Result<(), Status> {
+        if self.policy.lasts() { self.check() } else { Ok(()) }
+    }
 }
 
 /// Looks at the context of the current call, if the task serves one.
@@ -132,7 +136,7 @@ pub(crate) async fn admit() -> Result<(), Status> {
 
 /// Fails if the caller has lost its rights since it was admitted, and the method needs them until its last reply.
 pub(crate) fn recheck() -> Result<(), Status> {
-    with_context(|context| if context.policy.lasts() { context.check() } else { Ok(()) }).unwrap_or(Ok(()))
+    with_context(Context::recheck).unwrap_or(Ok(()))
 }
 
 /// Fails if the caller has lost its rights since it was admitted. A handler calls this between a long wait and a change
