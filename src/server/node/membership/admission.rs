@@ -97,23 +97,23 @@ pub(crate) async fn ask<T>(
 
 /// The positions that peers have acknowledged to the member of this directory, as far as they were saved.
 pub fn saved_positions(disk: &impl Disk) -> BTreeMap<NodeId, LogPosition> {
-    let file = TwoSlotFile::open(disk, POSITIONS_FILE).ok().flatten();
-    file.map_or(BTreeMap::new(), |(_, content)| decode_positions(&content))
+    let Ok(Some((_, content))) = TwoSlotFile::open(disk, POSITIONS_FILE) else { return BTreeMap::new() };
+    decode_positions(&content)
 }
 
 /// A file that is corrupt or has an unknown version counts as empty.
 fn decode_positions(content: &[u8]) -> BTreeMap<NodeId, LogPosition> {
-    let mut reader = Reader::new(content);
-    let mut read = || {
-        let mut positions = BTreeMap::new();
-        let is_known = reader.take(MAGIC.len())? == MAGIC;
-        while is_known && reader.remaining() > 0 {
-            let member = NodeId(reader.u64()?);
-            positions.insert(member, LogPosition { term: Term(reader.u64()?), last: Index(reader.u64()?) });
-        }
-        Ok::<_, DecodeError>(positions)
-    };
-    read().unwrap_or_default()
+    let Some(entries) = content.strip_prefix(MAGIC) else { return BTreeMap::new() };
+    read_positions(&mut Reader::new(entries)).unwrap_or_default()
+}
+
+fn read_positions(reader: &mut Reader<'_>) -> Result<BTreeMap<NodeId, LogPosition>, DecodeError> {
+    let mut positions = BTreeMap::new();
+    while reader.remaining() > 0 {
+        let member = NodeId(reader.u64()?);
+        positions.insert(member, LogPosition { term: Term(reader.u64()?), last: Index(reader.u64()?) });
+    }
+    Ok(positions)
 }
 
 /// An [`Admission`] with its files.
@@ -156,7 +156,7 @@ impl<F: DiskFile> AdmissionFiles<F> {
         let connections = BTreeMap::new();
         let mut files =
             AdmissionFiles { admission, member_file, positions_file, saved_positions, connections };
-        files.change(|_| ())?;
+        files.save(files.member_file.level)?;
         Ok((files, incarnation))
     }
 
@@ -182,13 +182,16 @@ impl<F: DiskFile> AdmissionFiles<F> {
 
     /// A failure is ignored here. The log writer finds out whether the disk still works.
     fn save_positions(&mut self) {
+        let Some(file) = &mut self.positions_file else { return };
         let positions = self.admission.positions();
-        let Some(file) = self.positions_file.as_mut().filter(|_| *positions != self.saved_positions) else {
+        if *positions == self.saved_positions {
             return;
-        };
+        }
         let mut content = MAGIC.to_vec();
         for (member, LogPosition { term, last }) in positions {
-            [member.0, term.0, last.0].into_iter().for_each(|word| content.put_u64(word));
+            content.put_u64(member.0);
+            content.put_u64(term.0);
+            content.put_u64(last.0);
         }
         drop(file.write(&content));
         self.saved_positions.clone_from(positions);
@@ -310,7 +313,7 @@ impl RefusedPeers<'_> {
     /// Records why a peer is refused, and logs a refused admission.
     fn insert(&mut self, peer: NodeId, refusal: PeerRefusal) {
         let known = self.refusals.insert(peer, refusal);
-        // A refused peer may be started again and again.
+        // A refused peer may be started again and again, so only a new reason is logged.
         if known == Some(refusal) {
             return;
         }

@@ -46,6 +46,9 @@ pub(super) const REQUESTS_SINCE: u16 = 7;
 /// From this feature level on, every member speaks [`REQUESTS_SINCE`], so a request without a handshake is a stranger's.
 pub(super) const PROOF_LEVEL: Level = Level::EPOCHS;
 
+// `check_level` refuses every version below the level's, and only that makes a request without a handshake a stranger's.
+const _: () = assert!(LEVELS_SINCE[PROOF_LEVEL.0 as usize - 1] >= REQUESTS_SINCE);
+
 /// How long a handshake may take.
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -59,6 +62,13 @@ pub(super) const VERDICT_HEADER_BYTES: usize = 5;
 
 /// No version will have a longer content.
 const CONTENT_BYTES_MAX: usize = 4096;
+
+// The kinds of verdicts.
+const UNAVAILABLE: u8 = 0;
+const ACCEPTED: u8 = 1;
+const REFUSED: u8 = 2;
+const REMOVED: u8 = 3;
+const OF_OTHER_CLUSTER: u8 = 4;
 
 /// No version will have more kinds of verdicts.
 const KINDS_MAX: u8 = 16;
@@ -121,7 +131,13 @@ fn put_met(claim: &Claim, bytes: &mut Vec<u8>) {
 }
 
 fn met(reader: &mut Reader<'_>) -> Result<BTreeMap<NodeId, u64>, DecodeError> {
-    (0..reader.counted(16)?).map(|_| Ok((NodeId(reader.u64()?), reader.u64()?))).collect()
+    let mut met = BTreeMap::new();
+    for _ in 0..reader.counted(16)? {
+        let member = NodeId(reader.u64()?);
+        let directory = reader.u64()?;
+        met.insert(member, directory);
+    }
+    Ok(met)
 }
 
 fn holder(reader: &mut Reader<'_>) -> Result<Claim, DecodeError> {
@@ -163,7 +179,10 @@ impl Hello {
         let mut reader = Reader::new(bytes.strip_prefix(MAGIC)?);
         let versions = reader.u16().ok()?..=reader.u16().ok()?;
         let length = reader.u32().ok()? as usize;
-        (length <= CONTENT_BYTES_MAX && !versions.is_empty()).then_some((versions, length))
+        if length > CONTENT_BYTES_MAX || versions.is_empty() {
+            return None;
+        }
+        Some((versions, length))
     }
 
     pub(super) fn decode(content: &[u8]) -> Result<Hello, DecodeError> {
@@ -201,12 +220,12 @@ pub(super) struct VersionMismatch(RangeInclusive<u16>);
 
 /// The highest version that both this build and a peer speak.
 pub(super) fn common_version(theirs: &RangeInclusive<u16>) -> Result<u16, VersionMismatch> {
-    let version = *theirs.end().min(VERSIONS.end());
-    if version >= *theirs.start().max(VERSIONS.start()) {
-        Ok(version)
-    } else {
-        Err(VersionMismatch(theirs.clone()))
+    let lowest = *theirs.start().max(VERSIONS.start());
+    let highest = *theirs.end().min(VERSIONS.end());
+    if highest < lowest {
+        return Err(VersionMismatch(theirs.clone()));
     }
+    Ok(highest)
 }
 
 /// The highest feature level that a peer with this protocol version can read, among those of this build.
@@ -228,12 +247,12 @@ pub(super) fn check_level(version: u16, level: Level) -> Result<u16, Verdict> {
 impl Verdict {
     pub(super) fn to_bytes(&self) -> Vec<u8> {
         let (kind, version, text) = match self {
-            Verdict::Unavailable(reason) => (0, 0, reason.as_str()),
-            Verdict::Accepted(version) => (1, *version, ""),
-            Verdict::Refused { reason, is_proven } => (2, u16::from(*is_proven), reason.as_str()),
-            Verdict::Removed { is_proven } => (3, u16::from(*is_proven), ""),
+            Verdict::Unavailable(reason) => (UNAVAILABLE, 0, reason.as_str()),
+            Verdict::Accepted(version) => (ACCEPTED, *version, ""),
+            Verdict::Refused { reason, is_proven } => (REFUSED, u16::from(*is_proven), reason.as_str()),
+            Verdict::Removed { is_proven } => (REMOVED, u16::from(*is_proven), ""),
             // A build that does not know a kind treats it as `Unavailable` and shows the text.
-            Verdict::OtherCluster => (4, 0, OTHER_CLUSTER),
+            Verdict::OtherCluster => (OF_OTHER_CLUSTER, 0, OTHER_CLUSTER),
         };
         let text = &text[..text.floor_char_boundary(TEXT_BYTES_MAX)];
         let mut bytes = vec![kind];
@@ -261,11 +280,13 @@ impl Verdict {
     pub(super) fn decode(header: &[u8; VERDICT_HEADER_BYTES], text: &[u8]) -> Verdict {
         let reason = String::from_utf8_lossy(text).into_owned();
         let version = u16::from_le_bytes([header[1], header[2]]);
+        // A refusal names no version, and uses that field for its proof.
+        let is_proven = version == 1;
         match header[0] {
-            1 => Verdict::Accepted(version),
-            2 => Verdict::Refused { is_proven: version == 1 || reason.starts_with(OLDER_COPY), reason },
-            3 => Verdict::Removed { is_proven: version == 1 },
-            4 => Verdict::OtherCluster,
+            ACCEPTED => Verdict::Accepted(version),
+            REFUSED => Verdict::Refused { is_proven: is_proven || reason.starts_with(OLDER_COPY), reason },
+            REMOVED => Verdict::Removed { is_proven },
+            OF_OTHER_CLUSTER => Verdict::OtherCluster,
             _ => Verdict::Unavailable(reason),
         }
     }

@@ -229,7 +229,9 @@ pub(super) fn check_usage(
     shown: Option<&CertificateDer<'_>>,
     ends: Option<Ends>,
 ) -> Result<(), TlsMismatch> {
-    if shown.is_none_or(tls::is_for_servers) || credentials.configs().admits_client_only {
+    // A port with a CA completes no handshake without a certificate, so only a port that asks for none gets none.
+    let Some(shown) = shown else { return Ok(()) };
+    if tls::is_for_servers(shown) || credentials.configs().admits_client_only {
         return Ok(());
     }
     let remedy = "Issue peer certificates with the extended key usages serverAuth and clientAuth, or set \

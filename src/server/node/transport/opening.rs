@@ -32,7 +32,10 @@ pub(super) async fn read_opening(links: &Links, arrival: Arrival) -> io::Result<
     }
     let mut header = [0; HEADER_BYTES];
     stream.read_exact(&mut header).await?;
-    if let Some(length) = rpc::length(&header).filter(|_| tls.is_ok()) {
+    // A caller whose use of TLS does not fit must not be served. Only a hello gets further, to be told the reason.
+    if tls.is_ok()
+        && let Some(length) = rpc::length(&header)
+    {
         let content = rpc::read_content(stream, length, CONTENT_BYTES_MAX).await?;
         let opening = match Inquiry::of(&content)? {
             Some(inquiry) => Opening::Inquiry(inquiry),

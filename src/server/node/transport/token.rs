@@ -78,12 +78,19 @@ pub(super) struct Origin {
 impl Origin {
     /// Nothing records how many members and groups the cluster began with, so this tries all that are possible.
     fn is_derived_from(&self, token: &str) -> bool {
-        let ordered = 1 + self.names.windows(2).take_while(|pair| pair[0] < pair[1]).count();
         let groups_max = if self.is_sharded { GROUPS_MAX } else { 0 };
-        (1..=ordered.min(self.names.len())).any(|count| {
-            let mut groups = (1..=groups_max).map(Some).chain([None]);
-            groups.any(|groups| derived_id(token, groups, &self.names[..count]) == self.cluster)
-        })
+        for count in 1..=self.names.len() {
+            let founders = &self.names[..count];
+            // The ids of initial members follow the order of their names, so a name out of order joined later.
+            if !founders.is_sorted_by(|earlier, later| earlier < later) {
+                return false;
+            }
+            let mut group_counts = (1..=groups_max).map(Some).chain([None]);
+            if group_counts.any(|groups| derived_id(token, groups, founders) == self.cluster) {
+                return true;
+            }
+        }
+        false
     }
 }
 

@@ -164,7 +164,7 @@ impl Acceptor {
         stream.read_exact(&mut advertised).await?;
         let (acknowledged, positions) = watch(LogPosition::default(), ());
         // The other lanes carry no acknowledgements.
-        let positions = Some(positions).filter(|_| hello.lane == Lane::Control);
+        let positions = if hello.lane == Lane::Control { Some(positions) } else { None };
         let enter = |responder| Command::Enter(claim.clone(), permit, positions, responder);
         if admission::ask(&self.gate.admission, enter).await != Some(true) {
             return Err(io::ErrorKind::ConnectionRefused.into());

@@ -72,6 +72,21 @@ fn is_unproven(verdict: &Verdict) -> bool {
     matches!(verdict, Verdict::Refused { is_proven: false, .. } | Verdict::Removed { is_proven: false })
 }
 
+/// Reads the reply to a hello. Fails if another kind of service has answered.
+async fn read_verdict(stream: &mut Stream) -> io::Result<Verdict> {
+    let mut header = [0; VERDICT_HEADER_BYTES];
+    stream.read_exact(&mut header).await?;
+    if !Verdict::is_header(&header) {
+        return Err(io::ErrorKind::InvalidData.into());
+    }
+    let mut text = vec![0; Verdict::text_bytes(&header)];
+    stream.read_exact(&mut text).await?;
+    if !Verdict::is_text(&text) {
+        return Err(io::ErrorKind::InvalidData.into());
+    }
+    Ok(Verdict::decode(&header, &text))
+}
+
 impl Dialer {
     async fn claim(&self) -> io::Result<Claim> {
         let claim = |responder| Command::Claim(self.incarnation, self.position, responder);
@@ -80,7 +95,10 @@ impl Dialer {
 
     async fn hello(&self, to: NodeId, lane: Lane) -> io::Result<Hello> {
         let holder = match &self.first {
-            Some(first) => Some(first.upgrade().ok_or(io::ErrorKind::BrokenPipe)?.claim().await?),
+            Some(first) => {
+                let first = first.upgrade().ok_or(io::ErrorKind::BrokenPipe)?;
+                Some(first.claim().await?)
+            }
             None => None,
         };
         let claim = self.claim().await?;
@@ -89,8 +107,11 @@ impl Dialer {
 
     /// The feature level that every true peer supports. A data group's own level may be below its cluster's.
     fn level(&self) -> Level {
-        let of_first = self.first.as_ref().and_then(Weak::upgrade).map(|first| first.client.level());
-        self.client.level().max(of_first.unwrap_or(Level::FIRST))
+        let of_first = match self.first.as_ref().and_then(Weak::upgrade) {
+            Some(first) => first.client.level(),
+            None => Level::FIRST,
+        };
+        self.client.level().max(of_first)
     }
 
     /// The error with which a peer's verdict stops this member, if it does.
@@ -101,7 +122,8 @@ impl Dialer {
             Verdict::Accepted(_) | Verdict::Unavailable(_) | Verdict::OtherCluster => return None,
         };
         let hear = |must_stop| Command::Hear { peer, is_proven, must_stop };
-        admission::ask(&self.admission, hear).await?.then_some(error)
+        let must_stop = admission::ask(&self.admission, hear).await?;
+        must_stop.then_some(error)
     }
 
     /// Opens a connection to a peer. Every lane begins here.
@@ -113,24 +135,15 @@ impl Dialer {
     ) -> io::Result<(Link, Verdict)> {
         let handshake = async {
             let mut link = self.links.open(address.as_str(), lane.priority()).await?;
-            let stream = &mut link.stream;
-            send(stream, &self.hello(to, lane).await?.to_bytes()).await?;
-            let mut header = [0; VERDICT_HEADER_BYTES];
-            stream.read_exact(&mut header).await?;
-            if !Verdict::is_header(&header) {
-                return Err(io::ErrorKind::InvalidData.into());
+            let hello = self.hello(to, lane).await?;
+            send(&mut link.stream, &hello.to_bytes()).await?;
+            let verdict = read_verdict(&mut link.stream).await?;
+            // The peer judges the version by the level that it knows, and it may have missed a rise.
+            if let Verdict::Accepted(version) = verdict
+                && let Err(refusal) = check_level(version, self.level())
+            {
+                return Ok((link, refusal));
             }
-            let mut text = vec![0; Verdict::text_bytes(&header)];
-            stream.read_exact(&mut text).await?;
-            if !Verdict::is_text(&text) {
-                return Err(io::ErrorKind::InvalidData.into());
-            }
-            let verdict = match Verdict::decode(&header, &text) {
-                Verdict::Accepted(version) => {
-                    check_level(version, self.level()).map_or_else(|refusal| refusal, Verdict::Accepted)
-                }
-                verdict => verdict,
-            };
             Ok((link, verdict))
         };
         timeout(HANDSHAKE_TIMEOUT, handshake).await?
@@ -161,21 +174,7 @@ impl Dialer {
     ) -> Result<(), ServerError> {
         let mut probes = JoinSet::new();
         for &peer in self.addresses.initial.keys() {
-            let dialer = Arc::clone(self);
-            probes.spawn(timeout(wait, async move {
-                let mut refusal = None;
-                for address in dialer.addresses.of(peer) {
-                    match dialer.handshake(&address, peer, Lane::Control).await {
-                        Ok((_, Verdict::OtherCluster)) if bootstraps => {
-                            return Some(ServerError::ClusterExists(address.to_string()));
-                        }
-                        Ok((_, Verdict::Unavailable(_) | Verdict::OtherCluster)) | Err(_) => {}
-                        Ok((_, verdict)) if is_unproven(&verdict) => refusal = Some(verdict),
-                        Ok((_, verdict)) => return dialer.fatal(peer, verdict).await,
-                    }
-                }
-                dialer.fatal(peer, refusal?).await
-            }));
+            probes.spawn(timeout(wait, Arc::clone(self).probe(peer, bootstraps)));
         }
         while let Some(probe) = probes.join_next().await {
             if let Ok(Ok(Some(error))) = probe {
@@ -183,6 +182,23 @@ impl Dialer {
             }
         }
         Ok(())
+    }
+
+    /// Asks one peer at each of its addresses. Returns the error with which this member must stop, if it must.
+    async fn probe(self: Arc<Self>, peer: NodeId, bootstraps: bool) -> Option<ServerError> {
+        let mut unproven_refusal = None;
+        for address in self.addresses.of(peer) {
+            let Ok((_, verdict)) = self.handshake(&address, peer, Lane::Control).await else { continue };
+            match verdict {
+                Verdict::OtherCluster if bootstraps => {
+                    return Some(ServerError::ClusterExists(address.to_string()));
+                }
+                Verdict::Unavailable(_) | Verdict::OtherCluster => {}
+                verdict if is_unproven(&verdict) => unproven_refusal = Some(verdict),
+                verdict => return self.fatal(peer, verdict).await,
+            }
+        }
+        self.fatal(peer, unproven_refusal?).await
     }
 
     /// Connects to a peer once, as soon as it is up, so that it records this member's directory. Followers send each
@@ -208,7 +224,10 @@ impl Dialer {
         let mut calls = JoinSet::new();
         for peer in peers {
             let Ok(hello) = self.hello(peer, Lane::Control).await else { return };
-            for address in self.addresses.of(peer).into_iter().filter(|_| peer != hello.claim.from) {
+            if peer == hello.claim.from {
+                continue;
+            }
+            for address in self.addresses.of(peer) {
                 let links = self.links.clone();
                 let inquiry = Inquiry::Withdraw(hello.clone());
                 let withdraw =
@@ -305,7 +324,9 @@ impl Dialer {
                 history.failed_attempts += 1;
                 history.losses += u64::from(std::mem::take(&mut history.is_up));
             });
-            if let Some(verdict) = refusal.filter(|_| tries_all)
+            // A stranger may have taken the last good address, so its refusal counts only after all were tried.
+            if tries_all
+                && let Some(verdict) = refusal
                 && let Some(error) = self.fatal(to, verdict).await
             {
                 self.process.report(Event::Stop(error));

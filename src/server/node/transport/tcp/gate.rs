@@ -40,8 +40,7 @@ impl Admitted {
         async move {
             match caller {
                 Some(member) => wait_for_removal(&group.published.roster, member).await,
-                None if group.reached_level(PROOF_LEVEL).await.is_some() => {}
-                None => pending().await,
+                None => wait_for_level(&group, PROOF_LEVEL).await,
             }
         }
     }
@@ -82,8 +81,15 @@ fn log_outdated(ends: Option<Ends>, member: NodeId, level: Level) {
 /// Completes when `group` reaches a level that a peer with this protocol version cannot read.
 pub(super) async fn wait_until_outdated(group: &Client, version: u16) {
     match Level::new(readable_level(version).number() + 1) {
-        Some(unreadable) if group.reached_level(unreadable).await.is_some() => {}
-        _ => pending().await,
+        Some(unreadable) => wait_for_level(group, unreadable).await,
+        None => pending().await,
+    }
+}
+
+/// Completes when `group` reaches `level`, and never if the group stops before that.
+async fn wait_for_level(group: &Client, level: Level) {
+    if group.reached_level(level).await.is_none() {
+        pending::<()>().await;
     }
 }
 
@@ -114,7 +120,9 @@ impl Gate {
     /// An unknown member is not refused: it may have joined while this one was down.
     async fn decide(&self, greeting: &Greeting, ends: Option<Ends>) -> Result<(u16, Permit), Verdict> {
         let Greeting { hello, versions, tls } = greeting;
-        tls.map_err(|mismatch| Verdict::Unavailable(mismatch.to_string()))?;
+        if let Err(mismatch) = tls {
+            return Err(Verdict::Unavailable(mismatch.to_string()));
+        }
         if hello.cluster != self.own.cluster {
             log_stranger(ends);
             return Err(Verdict::OtherCluster);
@@ -129,7 +137,10 @@ impl Gate {
         let version =
             common_version(versions).map_err(|mismatch| Verdict::Unavailable(mismatch.to_string()))?;
         let level = self.client.level();
-        check_level(version, level).inspect_err(|_| log_outdated(ends, hello.claim.from, level))?;
+        if let Err(verdict) = check_level(version, level) {
+            log_outdated(ends, hello.claim.from, level);
+            return Err(verdict);
+        }
         self.check_holder(hello, version, ends).await?;
 
         match ask(&self.admission, &hello.claim).await? {
@@ -188,6 +199,7 @@ impl Gate {
         self.answer(&mut incoming, greeting).await?;
         let caller = greeting.hello.claim.from;
         let request = Request::of(&rpc::read_request(&mut incoming.stream).await?)?;
+        // The handshake has proven one member of one group, so the request must not speak for another.
         let is_covered = match &request {
             Request::Fetch(from, _) => *from == Identity { member: caller, ..self.own },
             // The caller has no replica of that group yet, so it proves itself as a member of the meta group.
@@ -205,8 +217,10 @@ impl Gate {
     pub(super) fn admit_unproven(&self, incoming: Incoming, request: &Request) -> io::Result<Admitted> {
         assert!(self.first.is_none(), "only the first group knows the level of the whole cluster");
         // Release 0.1.0 is promised an answer to this at every level. Such a learner has no address and no vote.
-        let adds_learner = matches!(request, Request::Change(_, changes)
-            if matches!(changes[..], [MemberChange::AddLearner(_)]));
+        let adds_learner = match request {
+            Request::Change(_, changes) => matches!(changes[..], [MemberChange::AddLearner(_)]),
+            _ => false,
+        };
         if self.client.level() >= PROOF_LEVEL && !adds_learner {
             let remedy = "No member of this cluster runs a release that sends one: check which cluster the \
                           caller belongs to";

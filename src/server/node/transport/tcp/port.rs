@@ -124,8 +124,11 @@ impl PeerPort {
             Opening::Inquiry(Inquiry::Withdraw(hello)) => hello.cluster,
             Opening::Inquiry(_) | Opening::Unproven(_) => first,
         };
-        let is_own = self.calls.is_some() && u16::try_from(cluster ^ first).is_ok();
-        match (self.inbox(if is_own { cluster } else { first }), opening) {
+        // The cluster id of a data group differs from that of the meta group only in the low 16 bits.
+        let is_sharded = self.calls.is_some();
+        let is_own_group = is_sharded && u16::try_from(cluster ^ first).is_ok();
+        let receiver = if is_own_group { cluster } else { first };
+        match (self.inbox(receiver), opening) {
             (Some(inbox), opening) => drop(inbox.try_send(Visit::New(incoming, opening))),
             // The replica is about to start, or has moved away. That deserves no warning at the peer.
             (None, Opening::Hello(_)) => {
