@@ -52,7 +52,9 @@ impl Peers {
         let mut warnings = keep_first_peer_urls(name, &mut list, &mut advertised, uses_tls)?;
         let mut advertised = advertised.pop();
         let has_free_port = advertised.as_ref().is_some_and(|url| url.ends_with(":0"));
-        if let Some(url) = advertised.as_mut().filter(|_| list.is_empty()) {
+        if list.is_empty()
+            && let Some(url) = &mut advertised
+        {
             *url = with_port(Url::parse(url, uses_tls)?, listen.first(), ports).to_string();
         }
 
@@ -103,11 +105,16 @@ impl Peers {
 
     /// Checks that the initial members of a new cluster can hold this many data groups.
     pub(super) fn check_shards(&self, groups: u16) -> Result<(), ConfigError> {
+        let bootstraps = match &self.joining {
+            Some(joining) => joining.bootstraps,
+            None => self.bootstraps,
+        };
+        if self.is_restart || !bootstraps {
+            return Ok(());
+        }
         let count = match &self.joining {
-            _ if self.is_restart => return Ok(()),
-            Some(joining) if joining.bootstraps => joining.seeds.len(),
-            None if self.bootstraps => self.members.len(),
-            _ => return Ok(()),
+            Some(joining) => joining.seeds.len(),
+            None => self.members.len(),
         };
         Map::new(groups, &Vec::from_iter((0..count).map(id)))?;
         Ok(())
@@ -125,17 +132,19 @@ fn members_at_first_start(
     let own = flags.advertised.as_ref().map(Url::to_string);
     let list = if list.is_empty() { alone(name, own.as_deref()) } else { list };
     let members = members(&list, flags.uses_tls, bootstraps)?;
-    if let Some((advertised, listed)) = flags.advertised.zip(flags.listed).filter(|(one, other)| one != other)
-    {
-        // etcd compares the two only for a new cluster, and after it has resolved them.
-        if advertised.uses_tls != listed.uses_tls || (bootstraps && !may_resolve_alike(&advertised, &listed))
-        {
-            return Err(ConfigError::PeerUrlMismatch { name: name.to_owned(), advertised, listed });
-        }
-        warnings.push(format!(
-            "ignoring --initial-advertise-peer-urls {advertised}: --initial-cluster has {listed} for {name}"
-        ));
+    let (Some(advertised), Some(listed)) = (flags.advertised, flags.listed) else { return Ok(members) };
+    if advertised == listed {
+        return Ok(members);
     }
+    let schemes_differ = advertised.uses_tls != listed.uses_tls;
+    // etcd compares the addresses only for a new cluster, and after it has resolved them.
+    let addresses_conflict = bootstraps && !may_resolve_alike(&advertised, &listed);
+    if schemes_differ || addresses_conflict {
+        return Err(ConfigError::PeerUrlMismatch { name: name.to_owned(), advertised, listed });
+    }
+    warnings.push(format!(
+        "ignoring --initial-advertise-peer-urls {advertised}: --initial-cluster has {listed} for {name}"
+    ));
     Ok(members)
 }
 
@@ -215,7 +224,8 @@ impl Clients {
         for url in listen.iter_mut().chain(&mut http).chain(&mut metrics) {
             if url.uses_tls && !has_certificate {
                 return Err(ConfigError::MissingCertificate(url.to_string()));
-            } else if !url.is_unix {
+            }
+            if !url.is_unix {
                 ports.choose(&mut url.address);
             }
         }
@@ -237,17 +247,20 @@ impl Clients {
 
 fn client_warnings(config: &Config, listen: &[ClientUrl], advertised: &[ClientUrl]) -> Vec<String> {
     let name = config.name();
-    let wildcards = advertised.iter().filter(|url| url.is_wildcard()).map(|url| {
-        format!(
+    let mut warnings = Vec::new();
+    for url in advertised.iter().filter(|url| url.is_wildcard()) {
+        warnings.push(format!(
             "{name} advertises the wildcard address {url}, which clients on other machines cannot use: set \
              --advertise-client-urls"
-        )
-    });
-    let open = listen.iter().filter(|url| !url.uses_tls && config.credentials.authenticates_clients());
-    let open = open.map(|url| {
-        format!(
-            "{url} serves clients in plain text and without client certificates: use https:// to require them"
-        )
-    });
-    wildcards.chain(open).collect()
+        ));
+    }
+    if config.credentials.authenticates_clients() {
+        for url in listen.iter().filter(|url| !url.uses_tls) {
+            warnings.push(format!(
+                "{url} serves clients in plain text and without client certificates: use https:// to \
+                 require them"
+            ));
+        }
+    }
+    warnings
 }

@@ -53,30 +53,30 @@ impl Url {
         if text.contains(',') {
             return Err(InitialClusterError::SeveralAddresses(text.to_owned()));
         }
-        let uses_tls = match text.split_once("://").map(|(scheme, _)| scheme.to_ascii_lowercase()).as_deref()
-        {
-            None => Some(uses_tls),
-            Some("http") => Some(false),
-            Some("https") => Some(true),
+        let scheme = text.split_once("://").map(|(scheme, _)| scheme.to_ascii_lowercase());
+        let uses_tls = match scheme.as_deref() {
+            None => uses_tls,
+            Some("http") => false,
+            Some("https") => true,
             Some("unix" | "unixs") if !text.ends_with("://") => {
                 return Err(InitialClusterError::UnixPeer(text.to_owned()));
             }
-            Some(_) => None,
+            Some(_) => return Err(InitialClusterError::InvalidAddress(text.to_owned())),
         };
-        match (Address::of(&host_and_port(text)), uses_tls) {
-            (address, Some(uses_tls)) if address.is_complete() => {
-                Ok(Url { address: address.to_string(), uses_tls })
-            }
-            _ => Err(InitialClusterError::InvalidAddress(text.to_owned())),
+        let address = Address::of(&host_and_port(text));
+        if !address.is_complete() {
+            return Err(InitialClusterError::InvalidAddress(text.to_owned()));
         }
+        Ok(Url { address: address.to_string(), uses_tls })
     }
 
     /// Parses `--listen-peer-urls`. A member must not serve plain text where it was asked for TLS.
     pub(crate) fn parse_peer_listener(text: &str, has_certificate: bool) -> Result<Url, InitialClusterError> {
-        match Url::parse(text, has_certificate)? {
-            url if url.uses_tls && !has_certificate => Err(InitialClusterError::MissingPeerCertificate(url)),
-            url => Ok(url),
+        let url = Url::parse(text, has_certificate)?;
+        if url.uses_tls && !has_certificate {
+            return Err(InitialClusterError::MissingPeerCertificate(url));
         }
+        Ok(url)
     }
 
     pub(crate) fn parsed(&self) -> Address {

@@ -90,7 +90,48 @@ pub(super) struct Applicant<'a> {
 impl JoinFlags {
     /// What a process with this name and peer URL asks of a running cluster.
     pub(super) fn application(&self, name: String, url: String) -> Application {
-        Application { is_learner: self.learner || self.spare, replaces: self.replace, name, url }
+        Application { is_learner: self.stays_learner(), replaces: self.replace, name, url }
+    }
+
+    fn stays_learner(&self) -> bool {
+        self.learner || self.spare
+    }
+
+    /// The addresses of `--join`, each once.
+    fn seeds(&self, uses_tls: bool) -> Result<Vec<Url>, JoinFlagsError> {
+        let mut seeds = Vec::new();
+        for text in self.join.iter().map(|text| text.trim()).filter(|text| !text.is_empty()) {
+            let seed = Url::parse(text, uses_tls)?;
+            if seed.uses_tls != uses_tls {
+                return Err(JoinFlagsError::SchemeMismatch(seed));
+            }
+            if seed.parsed().is_wildcard() {
+                return Err(JoinFlagsError::Wildcard(seed));
+            }
+            if !seeds.contains(&seed) {
+                seeds.push(seed);
+            }
+        }
+        Ok(seeds)
+    }
+
+    /// Checks that the other flags fit this many seeds.
+    fn check_seed_count(&self, count: usize) -> Result<(), JoinFlagsError> {
+        if let Some(expected) = self.bootstrap_expect {
+            if count != usize::from(expected) {
+                return Err(JoinFlagsError::SeedCount(expected));
+            }
+            if self.stays_learner() {
+                return Err(JoinFlagsError::InitialLearner);
+            }
+        }
+        if count == 0 && !self.join.is_empty() {
+            return Err(JoinFlagsError::NoSeed);
+        }
+        if count == 0 && self.learner && !self.replace {
+            return Err(JoinFlagsError::LearnerWithoutJoin);
+        }
+        Ok(())
     }
 
     /// Validates the flags. Returns nothing without `--join`.
@@ -103,32 +144,21 @@ impl JoinFlags {
         if self.replace && name.is_none() {
             return Err(JoinFlagsError::ReplaceWithoutName);
         }
-        let mut seeds: Vec<Url> = Vec::new();
-        for seed in self.join.iter().map(|seed| seed.trim()).filter(|seed| !seed.is_empty()) {
-            match Url::parse(seed, uses_tls)? {
-                seed if seed.uses_tls != uses_tls => return Err(JoinFlagsError::SchemeMismatch(seed)),
-                seed if seed.parsed().is_wildcard() => return Err(JoinFlagsError::Wildcard(seed)),
-                seed if !seeds.contains(&seed) => seeds.push(seed),
-                _ => {}
-            }
+        let mut seeds = self.seeds(uses_tls)?;
+        self.check_seed_count(seeds.len())?;
+        if seeds.is_empty() {
+            return Ok(None);
         }
-        let is_learner = self.learner || self.spare;
-        match self.bootstrap_expect {
-            Some(count) if seeds.len() != usize::from(count) => return Err(JoinFlagsError::SeedCount(count)),
-            Some(_) if is_learner => return Err(JoinFlagsError::InitialLearner),
-            None if seeds.is_empty() && !self.join.is_empty() => return Err(JoinFlagsError::NoSeed),
-            None if seeds.is_empty() && self.learner && !self.replace => {
-                return Err(JoinFlagsError::LearnerWithoutJoin);
-            }
-            None if seeds.is_empty() => return Ok(None),
-            _ => {}
+        if let Some(name) = name {
+            check_name(name)?;
         }
-        name.map(check_name).transpose()?;
+
         let bootstraps = self.bootstrap_expect.is_some();
         // A file that cannot be read is reported when the directory is opened.
         let last = Directory::look_at(directory).and_then(|disk| Ballot::read(&disk)).ok().flatten();
-        let (last_peer, last_clients) = last.map_or((None, None), |last| (Some(last.peer), last.clients));
-        let clients = (!has_clients).then(|| ports.for_clients(last_clients));
+        let last_peer = last.as_ref().map(|last| last.peer.clone());
+        let last_clients = last.and_then(|last| last.clients);
+        let clients = if has_clients { None } else { Some(ports.for_clients(last_clients)) };
         let own = match advertise {
             Some(url) => Url::parse(url, uses_tls)?,
             None => match ports.for_peers(&seeds, bootstraps, listen, last_peer) {

@@ -29,6 +29,9 @@ pub(crate) const KEEP_ENTRIES: u64 = 5_000;
 /// How many election timeouts a stopping leader spends on transferring leadership.
 pub(super) const TRANSFER_ELECTIONS: u32 = 3;
 
+/// The quota that stands for no limit. The API reports sizes as signed numbers, so no quota is larger.
+const UNLIMITED_BYTES: u64 = i64::MAX.unsigned_abs();
+
 /// The validated configuration of a member.
 pub(crate) struct Plan {
     pub(super) config: Config,
@@ -62,7 +65,9 @@ impl Plan {
         }
         let mut ports = Ports::default();
         let mut peers = Peers::new(&config, peer_credentials.is_some(), &mut ports)?;
-        config.shards.map_or(Ok(()), |groups| peers.check_shards(groups))?;
+        if let Some(groups) = config.shards {
+            peers.check_shards(groups)?;
+        }
         let timeouts = timeouts(&config)?;
         let credentials = config.credentials.for_clients()?.map(Arc::new);
         let mut clients = Clients::new(&config, &peers, credentials.is_some(), &mut ports)?;
@@ -79,23 +84,24 @@ impl Plan {
         }
         let settings = settings(&config, &peers, &clients, timeouts, &extras);
         warnings.extend(memory_warnings(&config, &settings, &extras));
+
+        let link_access = LinkAccess {
+            user: user_file("geo-", config.geo_user_file.as_deref())?,
+            tls: config.credentials.for_links()?,
+        };
+        let takeover_access = LinkAccess {
+            user: user_file("takeover-", config.takeover_user_file.as_deref())?,
+            tls: config.credentials.for_takeover()?,
+        };
+        let backups = config.records.backups(config.directory())?;
+        let observers = config.records.observers(config.name(), &config.directory())?;
         Ok(Plan {
             settings,
             links: Links::new(peer_credentials),
-            link_access: LinkAccess {
-                user: config.geo_user_file.clone().map(|path| UserFile::open("geo-", path)).transpose()?,
-                tls: config.credentials.for_links()?,
-            },
-            takeover_access: LinkAccess {
-                user: config
-                    .takeover_user_file
-                    .clone()
-                    .map(|path| UserFile::open("takeover-", path))
-                    .transpose()?,
-                tls: config.credentials.for_takeover()?,
-            },
-            backups: config.records.backups(config.directory())?,
-            observers: config.records.observers(config.name(), &config.directory())?,
+            link_access,
+            takeover_access,
+            backups,
+            observers,
             config,
             extras,
             peers,
@@ -150,6 +156,12 @@ impl Plan {
     pub(crate) fn stop_time(&self) -> Duration {
         (TRANSFER_ELECTIONS + 1) * self.settings.pace.election
     }
+}
+
+/// Opens the file of `--geo-user-file` or `--takeover-user-file`, if the flag is set.
+fn user_file(prefix: &'static str, path: Option<&Path>) -> Result<Option<UserFile>, ConfigError> {
+    let Some(path) = path else { return Ok(None) };
+    Ok(Some(UserFile::open(prefix, path.to_owned())?))
 }
 
 fn timeouts(config: &Config) -> Result<Timeouts, ConfigError> {
@@ -216,16 +228,18 @@ fn snapshot_policy(config: &Config, extras: &Extras) -> SnapshotPolicy {
 
 /// The quota that the settings name, unless they leave it to the default.
 fn asked_quota_bytes(config: &Config) -> Option<u64> {
-    // As in etcd, a negative quota is none. The API reports sizes as signed numbers.
-    let bytes =
-        i64::try_from(config.quota_backend_bytes).ok().filter(|bytes| *bytes >= 0).unwrap_or(i64::MAX);
-    (bytes != 0).then_some(bytes.unsigned_abs())
+    match i64::try_from(config.quota_backend_bytes) {
+        Ok(0) => None,
+        Ok(bytes) if bytes > 0 => Some(bytes.unsigned_abs()),
+        // As in etcd, a negative quota means no limit.
+        _ => Some(UNLIMITED_BYTES),
+    }
 }
 
 fn quota_bytes(config: &Config, extras: &Extras) -> u64 {
     let asked_bytes = asked_quota_bytes(config);
     if extras.engine.is_on_disk() {
-        return asked_bytes.unwrap_or(i64::MAX.unsigned_abs());
+        return asked_bytes.unwrap_or(UNLIMITED_BYTES);
     }
     // A member that refuses puts still serves. One that runs out of memory is killed again at each start.
     asked_bytes.unwrap_or(extras.memory.default_quota_bytes()).min(extras.memory.quota_bytes_max())

@@ -21,21 +21,16 @@ pub(super) struct ClientUrl {
 impl ClientUrl {
     /// `uses_tls` applies to the addresses without a scheme.
     pub(super) fn parse_all(texts: &[String], uses_tls: bool) -> Result<Vec<ClientUrl>, InitialClusterError> {
-        let parse = |text: &String| match socket_path(text) {
-            Some((scheme, path)) => Ok(ClientUrl {
-                address: path.to_owned(),
-                is_unix: true,
-                is_mixed: false,
-                uses_tls: scheme == "unixs",
-            }),
-            _ => Url::parse(text, uses_tls).map(|Url { address, uses_tls }| ClientUrl {
-                address,
-                is_unix: false,
-                is_mixed: false,
-                uses_tls,
-            }),
-        };
-        texts.iter().map(parse).collect()
+        texts.iter().map(|text| ClientUrl::parse(text, uses_tls)).collect()
+    }
+
+    fn parse(text: &str, uses_tls: bool) -> Result<ClientUrl, InitialClusterError> {
+        if let Some((scheme, path)) = socket_path(text) {
+            let uses_tls = scheme == "unixs";
+            return Ok(ClientUrl { address: path.to_owned(), is_unix: true, is_mixed: false, uses_tls });
+        }
+        let Url { address, uses_tls } = Url::parse(text, uses_tls)?;
+        Ok(ClientUrl { address, is_unix: false, is_mixed: false, uses_tls })
     }
 
     /// Keeps one URL for each address. As in etcd, an address that is listed with both schemes serves both.
@@ -53,9 +48,11 @@ impl ClientUrl {
 
     /// The credentials for a listener on this address, if it serves TLS.
     pub(super) fn credentials(&self, member: Option<&Credentials>) -> Option<Arc<Credentials>> {
-        member
-            .filter(|_| self.uses_tls || self.is_mixed)
-            .map(|member| Arc::new(member.for_port(self.is_mixed)))
+        let serves_tls = self.uses_tls || self.is_mixed;
+        if !serves_tls {
+            return None;
+        }
+        Some(Arc::new(member?.for_port(self.is_mixed)))
     }
 
     pub(super) fn is_wildcard(&self) -> bool {
@@ -72,9 +69,14 @@ impl ClientUrl {
 fn socket_path(text: &str) -> Option<(&str, &str)> {
     let (scheme, rest) = text.split_once(':')?;
     let path = rest.strip_prefix("//").unwrap_or(rest);
+    if !matches!(scheme, "unix" | "unixs") || path.is_empty() {
+        return None;
+    }
     // `unix:2379` is a host and a port.
-    (matches!(scheme, "unix" | "unixs") && !path.is_empty() && rest.parse::<u16>().is_err())
-        .then_some((scheme, path))
+    if rest.parse::<u16>().is_ok() {
+        return None;
+    }
+    Some((scheme, path))
 }
 
 impl fmt::Display for ClientUrl {
@@ -125,9 +127,18 @@ pub(super) fn keep_first_peer_urls(
     let mut unused = Vec::from_iter(advertised.iter().skip(1).map(|url| format!("{name}={url}")));
     advertised.truncate(1);
     let mut names = BTreeSet::new();
-    unused.extend(cluster.extract_if(.., |entry| {
-        entry.split_once('=').is_some_and(|(name, _)| !name.is_empty() && !names.insert(name.to_owned()))
-    }));
+    for entry in std::mem::take(cluster) {
+        // Members that have not started yet have no name, so two entries without one are two members.
+        let is_repeated = match entry.split_once('=') {
+            Some(("", _)) | None => false,
+            Some((name, _)) => !names.insert(name.to_owned()),
+        };
+        if is_repeated {
+            unused.push(entry);
+        } else {
+            cluster.push(entry);
+        }
+    }
     Ok(unused
         .iter()
         .map(|entry| format!("ignoring {entry}: peers connect to a member's first URL"))

@@ -56,28 +56,32 @@ fn interval(text: &str) -> Result<Duration, &'static str> {
 }
 
 fn require_outside(flag: &'static str, path: &Path, directory: &Path) -> Result<(), RecordError> {
-    match (path::absolute(path), path::absolute(directory)) {
-        (Ok(path), Ok(directory))
-            if path.starts_with(&directory) && !path.iter().any(|part| part == "..") =>
-        {
-            Err(RecordError::InsideDataDirectory(flag))
-        }
-        _ => Ok(()),
+    let (Ok(path), Ok(directory)) = (path::absolute(path), path::absolute(directory)) else { return Ok(()) };
+    // `absolute` does not resolve `..`, so a path with one may begin in the directory and end outside it.
+    let may_lead_out = path.iter().any(|part| part == "..");
+    if path.starts_with(&directory) && !may_lead_out {
+        return Err(RecordError::InsideDataDirectory(flag));
     }
+    Ok(())
 }
 
 impl RecordFlags {
     /// Opens the audit log of the member with this name and data directory, and starts the export of spans.
     pub(crate) fn observers(&self, name: &str, directory: &Path) -> Result<Arc<Observers>, RecordError> {
-        let audit = self.audit_log.as_ref().map(|path| {
-            if !matches!(path.to_str(), Some("stdout" | "stderr")) {
-                require_outside("--audit-log", path, directory)?;
-            }
-            Audit::open(path, name, self.audit_requests == "all")
-                .map_err(|source| RecordError::Audit { path: path.clone(), source })
-        });
+        let audit = self.open_audit_log(name, directory)?;
         let slow = self.warning_unary_request_duration.filter(|time| !time.is_zero());
-        Ok(Arc::new(Observers::new(slow, audit.transpose()?, self.traces.start()?)))
+        Ok(Arc::new(Observers::new(slow, audit, self.traces.start()?)))
+    }
+
+    fn open_audit_log(&self, name: &str, directory: &Path) -> Result<Option<Audit>, RecordError> {
+        let Some(path) = &self.audit_log else { return Ok(None) };
+        let is_file = !matches!(path.to_str(), Some("stdout" | "stderr"));
+        if is_file {
+            require_outside("--audit-log", path, directory)?;
+        }
+        let audit = Audit::open(path, name, self.audit_requests == "all")
+            .map_err(|source| RecordError::Audit { path: path.clone(), source })?;
+        Ok(Some(audit))
     }
 
     pub(crate) fn backups(&self, directory: PathBuf) -> Result<Option<Arc<Backups>>, RecordError> {
