@@ -14,8 +14,8 @@ use crate::core::kv::View;
 use crate::core::machine::Meta;
 use crate::core::raft::NodeId;
 use crate::core::shard::admin::{GroupSurvey, Survey};
-use crate::core::shard::control::{StoreStatus, replicas_of};
-use crate::core::shard::{self, Cause, GroupId, Query, Reply, Shipped, Summary};
+use crate::core::shard::control::{Member, StoreStatus, replicas_of};
+use crate::core::shard::{self, Cause, GroupId, Placement, Query, Reply, Shipped, Summary};
 use crate::server::node::client::Client;
 use crate::server::node::quota::QuotaUsage;
 use crate::server::proto::dkv::{
@@ -60,6 +60,19 @@ fn state_of(group: GroupId, client: &Client, voters: Vec<u64>) -> ReplicaState {
     }
 }
 
+/// The ids of the `members` that hold a voting replica of the group of `client`.
+fn voters_of(placement: &Placement, client: &Client, members: &[Member]) -> Vec<u64> {
+    let mut voters = Vec::new();
+    for replica in replicas_of(placement, &local::members(client), members) {
+        if replica.is_voter
+            && let Some(member) = replica.member
+        {
+            voters.push(member.0);
+        }
+    }
+    voters
+}
+
 fn survey_of(answers: &BTreeMap<NodeId, ReplicaStates>) -> Survey {
     let states = answers.iter().flat_map(|(member, it)| it.states.iter().map(|state| (*member, state)));
     let mut leaders: Vec<(NodeId, &ReplicaState)> = states.filter(|(_, state)| state.is_leader).collect();
@@ -80,18 +93,16 @@ impl Shards {
     pub(crate) fn local_states(&self) -> Vec<ReplicaState> {
         let map = self.map();
         let members = local::members(&self.meta);
-        let state = |(group, client): (GroupId, Arc<Client>)| {
-            let placement =
-                map.as_ref().and_then(|map| map.groups.get(&group)).filter(|_| local::leads(&client));
-            let replicas =
-                placement.into_iter().flat_map(|it| replicas_of(it, &local::members(&client), &members));
-            state_of(
-                group,
-                &client,
-                replicas.filter(|it| it.is_voter).filter_map(|it| Some(it.member?.0)).collect(),
-            )
-        };
-        self.replicas().into_iter().map(state).collect()
+        let mut states = Vec::new();
+        for (group, client) in self.replicas() {
+            let placement = map.as_ref().and_then(|map| map.groups.get(&group));
+            let voters = match placement {
+                Some(placement) if local::leads(&client) => voters_of(placement, &client, &members),
+                _ => Vec::new(),
+            };
+            states.push(state_of(group, &client, voters));
+        }
+        states
     }
 
     pub(super) fn own_states(&self) -> ReplicaStates {
