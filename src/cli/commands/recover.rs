@@ -22,6 +22,9 @@ use crate::server::node::metadata::Metadata;
 use crate::server::node::storage::bootstrap::{finish, foreign_file, read_survivor};
 use crate::server::node::storage::engine::start::record_engine;
 
+/// The default of `--name`.
+const UNNAMED: &str = "default";
+
 #[derive(clap::Args, Debug)]
 pub(super) struct Arguments {
     /// Data directory of the surviving member, which must be stopped
@@ -30,8 +33,8 @@ pub(super) struct Arguments {
     /// Make this member the only member of a new cluster; writes that it has not received are lost
     #[arg(long, required = true)]
     force_new_cluster: bool,
-    /// The member's name in the new cluster
-    #[arg(long, default_value = "default")]
+    /// A name from which the new cluster's id is derived; the member takes its own name from its settings at its next start
+    #[arg(long, default_value = UNNAMED)]
     name: String,
     /// The new cluster's token [default: a random token]
     #[arg(long, value_name = "TOKEN")]
@@ -130,13 +133,13 @@ fn recover(arguments: &Arguments) -> Result<(), CommandError> {
     let uses_tls =
         own.as_ref().is_some_and(|own| own.peer_urls.iter().any(|url| url.starts_with("https://")));
     // Without --name, the member's settings stay as they are. The new cluster takes the name from its first start.
-    let old_name = own.as_ref().map(|own| &own.name).filter(|old| name == "default" && !old.is_empty());
+    let old_name = own.as_ref().map(|own| &own.name).filter(|old| name == UNNAMED && !old.is_empty());
     // The old store must be closed before another gets its name.
     drop((state, remains));
     record_engine(disk, kind)?;
     let open =
         if uses_tls { "" } else { " Without peer certificates, they need `dkv config set open-join on`." };
-    let start = start::instructions(old_name.unwrap_or(name), path, &engine, uses_tls);
+    let start = start::after_recovery(old_name.unwrap_or(name), path, &engine, uses_tls);
     let kept = kept.display();
     print(&format!(
         "\nDone. The old data directory is preserved in {kept}.\n{start}Then start each other member with --replace and an \

@@ -250,7 +250,7 @@ fn next_steps(
     format!(
         "Restored member {name} of a new cluster{groups} into {place}, at revision {revision}.\n{notes}Restore the other \
          members, if any, from the same backup with the same options.\n{}",
-        start::instructions(name, directory, "", uses_tls)
+        start::after_restore(name, directory, uses_tls)
     )
 }
 
