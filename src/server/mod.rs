@@ -7,7 +7,7 @@
 //! | [`node`] | runs Raft groups: their threads, their log and stores on disk, and their connections to peers |
 //! | [`client`] | calls etcd's API, for the commands, the links and a takeover |
 //! | [`handoff`] | the queues between the threads |
-//! | [`proto`], [`tls`] | the gRPC definitions; TLS |
+//! | [`proto`], [`tls`], [`http1`] | the gRPC definitions; TLS; the HTTP/1 client |
 //! | [`threads`] | starts threads, and reports their panics |
 
 #[doc(hidden)]
@@ -16,6 +16,7 @@ pub(crate) mod client;
 pub mod embed;
 #[doc(hidden)]
 pub mod handoff;
+pub(crate) mod http1;
 pub mod node;
 pub(crate) mod proto;
 pub(crate) mod threads;

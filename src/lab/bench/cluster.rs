@@ -5,11 +5,6 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 use std::{fmt, fs, io};
 
-use http::header::HOST;
-use http_body_util::BodyExt;
-use hyper::client::conn::http1::handshake;
-use hyper_util::rt::TokioIo;
-use tokio::net::TcpStream;
 use tokio::time::sleep;
 use tonic::Code;
 use tonic::transport::Channel;
@@ -19,6 +14,7 @@ use super::{Error, request};
 use crate::cli::certificates;
 use crate::cli::supervisor::ports::{self, MemberPorts};
 use crate::cli::supervisor::{self, MemberFlags, Process};
+use crate::lab::metrics::Scraper;
 use crate::server::client::{ClientTls, Endpoints, submit};
 use crate::server::node::EngineKind;
 use crate::server::proto::{LeaseLeasesRequest, LeaseLeasesResponse, StatusRequest, StatusResponse, method};
@@ -224,12 +220,9 @@ impl Cluster {
     pub(super) async fn log_syncs(&self) -> Option<u64> {
         let mut sum = (!self.is_tls).then_some(0)?;
         for address in &self.addresses {
-            let stream = TcpStream::connect(address).await.ok()?;
-            let (mut sender, connection) = handshake(TokioIo::new(stream)).await.ok()?;
-            tokio::spawn(connection);
-            let request = http::Request::get("/metrics").header(HOST, address).body(String::new()).ok()?;
-            let body = sender.send_request(request).await.ok()?.collect().await.ok()?.to_bytes();
-            let count = str::from_utf8(&body).ok()?.lines().find_map(|line| line.strip_prefix(LOG_SYNCS))?;
+            let mut scraper = Scraper::connect(address).await.ok()?;
+            let metrics = scraper.scrape().await.ok()?;
+            let count = metrics.lines().find_map(|line| line.strip_prefix(LOG_SYNCS))?;
             // etcd writes large counts with an exponent.
             sum += count.parse::<f64>().ok()? as u64;
         }

@@ -6,17 +6,13 @@
 use std::fmt;
 use std::time::Duration;
 
-use http_body_util::BodyExt;
-use hyper::client::conn::http1::handshake;
-use hyper::{Request, header};
-use hyper_util::rt::TokioIo;
 use serde::Serialize;
-use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::checker::Finding;
+use crate::lab::metrics::Scraper;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -100,15 +96,11 @@ async fn sample_slot(address: String, reads: watch::Sender<LeaderReads>) {
 
 /// Samples over one connection until it fails. All samples therefore come from the same process.
 async fn sample_process(address: &str, reads: &watch::Sender<LeaderReads>) -> Option<()> {
-    let stream = TcpStream::connect(address).await.ok()?;
-    let (mut sender, connection) = handshake(TokioIo::new(stream)).await.ok()?;
-    tokio::spawn(connection);
+    let mut scraper = Scraper::connect(address).await.ok()?;
     let mut previous = None;
     loop {
-        let request = Request::get("/metrics").header(header::HOST, address).body(String::new()).ok()?;
-        sender.ready().await.ok()?;
-        let body = sender.send_request(request).await.ok()?.collect().await.ok()?.to_bytes();
-        let sample = Sample::parse(&String::from_utf8_lossy(&body))?;
+        let metrics = scraper.scrape().await.ok()?;
+        let sample = Sample::parse(&metrics)?;
         if let Some(before) = previous.replace(sample) {
             reads.send_modify(|reads| reads.add(before, sample));
         }

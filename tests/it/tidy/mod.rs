@@ -35,6 +35,7 @@ const ARROWS: &[(&str, &str)] = &[
     ("threads", ""),
     ("tls", "threads"),
     ("proto", ""),
+    ("http1", ""),
     ("raft", ""),
     ("kv", "raft"),
     ("codec", "raft kv replica"),
@@ -58,21 +59,21 @@ const ARROWS: &[(&str, &str)] = &[
     ("recording", "raft kv codec replica cluster"),
     (
         "node",
-        "raft kv codec machine state_machine shard geo auth takeover checkpoint replica host apply storage requests handoff tls proto threads",
+        "raft kv codec machine state_machine shard geo auth takeover checkpoint replica host apply storage requests handoff tls proto http1 threads",
     ),
     (
         "api",
-        "raft kv codec machine state_machine shard geo auth takeover replica storage requests node handoff tls proto client threads",
+        "raft kv codec machine state_machine shard geo auth takeover replica storage requests node handoff tls proto http1 client threads",
     ),
     ("client", "kv tls proto"),
     ("embed", "raft kv machine shard replica storage requests node api proto client tls threads"),
     (
         "lab",
-        "embed raft kv codec machine checkpoint replica host cluster sim recording node api tls proto client shard geo auth",
+        "embed raft kv codec machine checkpoint replica host cluster sim recording node api tls proto http1 client shard geo auth",
     ),
     (
         "cli",
-        "embed raft kv codec machine state_machine checkpoint replica host node api tls proto client shard geo auth takeover threads",
+        "embed raft kv codec machine state_machine checkpoint replica host node api tls proto http1 client shard geo auth takeover threads",
     ),
 ];
 

@@ -6,17 +6,13 @@ use std::time::Duration;
 use std::{env, fs, io};
 
 use http::{Request, StatusCode, header};
-use http_body_util::{BodyExt, Limited};
-use hyper::client::conn::http1::handshake;
-use hyper_util::rt::TokioIo;
 use serde::Deserialize;
 use tokio::net::TcpStream;
-use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 
-use crate::server::tls;
+use crate::server::{http1, tls};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
@@ -94,7 +90,6 @@ impl ApiServer {
 
     async fn get(&self, path: &str) -> io::Result<(StatusCode, Vec<u8>)> {
         let request = Request::get(path)
-            .header(header::HOST, &self.address)
             .header(header::AUTHORIZATION, format!("Bearer {}", self.read("token")?))
             .body(String::new())
             .map_err(io::Error::other)?;
@@ -102,12 +97,8 @@ impl ApiServer {
         let host = tls::host(&self.address).ok_or(io::ErrorKind::InvalidInput)?;
         let socket = TcpStream::connect(&self.address).await?;
         let stream = self.connector()?.connect(host, socket).await?;
-        let (mut sender, connection) = handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
-        // The connection ends with this function.
-        let _connection = JoinSet::from_iter([connection]);
-
-        let (head, body) = sender.send_request(request).await.map_err(io::Error::other)?.into_parts();
-        let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await.map_err(io::Error::other)?;
-        Ok((head.status, body.to_bytes().into()))
+        let mut connection = http1::Connection::over(stream, &self.address).await?;
+        let response = connection.fetch(request, RESPONSE_BYTES_MAX).await?;
+        Ok((response.status(), response.into_body().into()))
     }
 }

@@ -4,16 +4,12 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::{Request, StatusCode, header};
-use http_body_util::{BodyExt, Empty, Limited};
-use hyper::client::conn::http1::{SendRequest, handshake};
-use hyper_util::rt::TokioIo;
-use prost::bytes::Bytes;
 use serde_json::Value;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::Member;
+use crate::server::http1::Connection;
 use crate::server::node::member::Identity;
 use crate::server::node::metadata::Listed;
 use crate::server::node::monitor::report::Reporter;
@@ -129,9 +125,6 @@ impl Contact {
     }
 }
 
-/// A connection to a member, and the host that it was made to.
-type Connection = (SendRequest<Empty<Bytes>>, String);
-
 /// Connects to this host, and encrypts the connection if there are credentials for it.
 async fn open(host: &str, credentials: Option<&Credentials>) -> io::Result<Stream> {
     let stream = TcpStream::connect(host).await?;
@@ -155,12 +148,7 @@ async fn connect(urls: &[String], credentials: Option<&Credentials>) -> io::Resu
             ))),
         };
         match opened {
-            Ok((stream, host)) => {
-                let (sender, driver) = handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
-                // It ends with the sender, or with an error that the sender sees too.
-                tokio::spawn(driver);
-                return Ok((sender, host.to_owned()));
-            }
+            Ok((stream, host)) => return Connection::over(stream, host).await,
             Err(error) => failed = error,
         }
     }
@@ -173,20 +161,12 @@ async fn ask(
     credentials: Option<&Credentials>,
     connection: &mut Option<Connection>,
 ) -> io::Result<Value> {
-    let (sender, host) = match connection {
+    let connection = match connection {
         Some(connection) => connection,
         None => connection.insert(connect(&urls(), credentials).await?),
     };
-    let request = Request::get("/status").header(header::HOST, host.as_str());
-    let request = request.body(Empty::new()).map_err(io::Error::other)?;
-    sender.ready().await.map_err(io::Error::other)?;
-    let answer = sender.send_request(request).await.map_err(io::Error::other)?;
-    if answer.status() != StatusCode::OK {
-        return Err(io::Error::other(format!("GET /status returned {}", answer.status())));
-    }
-    let body =
-        Limited::new(answer.into_body(), ANSWER_BYTES_MAX).collect().await.map_err(io::Error::other)?;
-    serde_json::from_slice(&body.to_bytes()).map_err(io::Error::other)
+    let body = connection.get("/status", ANSWER_BYTES_MAX).await?;
+    serde_json::from_slice(&body).map_err(io::Error::other)
 }
 
 impl Member {

@@ -11,9 +11,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use http::{HeaderValue, Method, Response, StatusCode, Uri, header};
+use http::{Method, Response, StatusCode, Uri, header};
 use http_body_util::{BodyExt, Full, Limited};
-use hyper_util::rt::TokioIo;
 use object_store::ClientOptions;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpResponseBody,
@@ -22,13 +21,13 @@ use object_store::client::{
 use prost::bytes::Bytes;
 use tokio::net::TcpStream;
 use tokio::sync::Notify;
-use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 use url::form_urlencoded;
 
+use crate::server::http1;
 use crate::server::tls::Stream;
 use crate::server::tls::suites::provider;
 use crate::server::tls::text::bare;
@@ -207,14 +206,9 @@ impl Transport {
         let uri = request.uri().clone();
         let stream = self.open(&uri).await?;
         self.has_connected.store(true, Ordering::Relaxed);
-        let handshake = hyper::client::conn::http1::handshake(TokioIo::new(stream));
-        let (mut sender, connection) = handshake.await.map_err(io::Error::other)?;
-        // The connection ends with this function.
-        let _connection = JoinSet::from_iter([connection]);
+        let host = uri.authority().map_or("", |authority| authority.as_str());
+        let mut connection = http1::Connection::over(stream, host).await?;
 
-        let host =
-            HeaderValue::from_str(uri.authority().map_or("", |it| it.as_str())).map_err(io::Error::other)?;
-        request.headers_mut().entry(header::HOST).or_insert(host);
         let length = request.body().content_length().into();
         request.headers_mut().entry(header::CONTENT_LENGTH).or_insert(length);
         let query = uri.query().map(|query| format!("?{}", with_bare_token(query))).unwrap_or_default();
@@ -227,7 +221,7 @@ impl Transport {
             })
         });
 
-        let (head, body) = sender.send_request(request).await.map_err(io::Error::other)?.into_parts();
+        let (head, body) = connection.send(request).await?.into_parts();
         progress.notify_one();
         let mut frames = Limited::new(body, RESPONSE_BYTES_MAX);
         let mut body = Vec::new();
