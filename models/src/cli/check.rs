@@ -29,7 +29,7 @@ use serde_json::{Value, json};
 
 use super::process::{cores, prepare, say, stop_when_interrupted};
 use super::sharding::{Outcome, Plan, Sharding};
-use super::{all, names};
+use super::{all, names, results};
 
 /// The `--budget` options, which override a configuration's budgets.
 #[derive(Args)]
@@ -359,15 +359,15 @@ fn on_changed_counts(name: &str) -> String {
     let (find, write) = match auxiliary::named(name) {
         None if name.contains('/') => (
             String::new(),
-            format!("update the counts in models/src/{} and models/RESULTS.md", all::split(name).0),
+            format!("update the counts in models/src/{} and run `{}`", all::split(name).0, results::COMMAND),
         ),
         Some(_) => (
             String::new(),
-            "update the counts in models/src/suite/auxiliary.rs and models/RESULTS.md".to_owned(),
+            format!("update the counts in models/src/suite/auxiliary.rs and run `{}`", results::COMMAND),
         ),
         None => (
             format!(
-                " `{program} difference {name} FILE` finds the first new state (models/README.md, \"When a pinned count changes\")."
+                " `{program} difference {name} FILE` finds the first new state (models/src/direct/README.md, \"When a pinned count changes\")."
             ),
             format!("run `{program} accept` to pin the new counts"),
         ),

@@ -1,20 +1,20 @@
-//! Generates the direct model's rows and the totals of `models/RESULTS.md`. `cargo model figures` prints
-//! rows, and `cargo model accept` updates the file.
+//! Measures the direct model's configurations. `cargo model figures` prints the figures, and `cargo model accept`
+//! writes them to `counts.txt` and `RESULTS.md`.
 //!
 //! Each configuration runs in its own process, so the growth of that process measures the memory of its
 //! states.
 
-use std::collections::BTreeMap;
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::{env, fs, io};
 
 use dkv_models::checker::report::program;
-use dkv_models::configurations::counts::{self, Pinned, grouped};
+use dkv_models::configurations::counts::{self, grouped};
 use dkv_models::configurations::{self, Set};
-use dkv_models::suite::auxiliary;
 use serde_json::Value;
 
 use super::process::say;
+use super::results::{self, Cells, Runs};
 use super::widen;
 
 /// A run with fewer states is too short to give a speed.
@@ -36,11 +36,6 @@ const TABLES: [&[&str]; 3] = [
     &["name", "actions"],
     &["name", "distinct replicas", "queues", "steps of one replica", "verdicts", "transitions"],
 ];
-
-const RESULTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/RESULTS.md");
-
-/// The table cells of one configuration, by column header.
-type Cells = BTreeMap<&'static str, String>;
 
 /// Returns `names`, or the names of the CI set if `names` is empty.
 fn or_ci_set(names: Vec<&'static str>) -> Vec<&'static str> {
@@ -66,7 +61,8 @@ pub(crate) fn print(names: Vec<&'static str>) -> u8 {
     for headers in TABLES {
         say(&format!("\n| {} |\n{}|", headers.join(" | "), "|---".repeat(headers.len())));
         for cells in &rows {
-            say(&row(headers.iter().map(|header| cells[header].as_str())));
+            let row: Vec<&str> = headers.iter().map(|header| cells[header].as_str()).collect();
+            say(&format!("| {} |", row.join(" | ")));
         }
     }
     status
@@ -75,16 +71,15 @@ pub(crate) fn print(names: Vec<&'static str>) -> u8 {
 /// Runs the configurations, and writes the counts that changed to `counts.txt` and `RESULTS.md`. Writes nothing unless
 /// every check passes and [widening](widen) the changed configurations finds no violation.
 pub(crate) fn accept(names: Vec<&'static str>) -> Result<u8, String> {
-    let mut new: BTreeMap<&str, Pinned> = BTreeMap::new();
-    let read = |path| fs::read_to_string(path).map_err(|error| format!("cannot read {path}: {error}"));
-    if read(counts::PATH)? != counts::BUILT_WITH {
+    if results::read(Path::new(counts::PATH))? != counts::BUILT_WITH {
         return Err(format!(
             "{} has changed since this program was built; rebuild it, or `accept` would overwrite that change",
             counts::PATH
         ));
     }
 
-    let mut results = read(RESULTS)?;
+    let document = results::read(Path::new(results::PATH))?;
+    let mut new = Runs::default();
     for name in or_ci_set(names) {
         let report = run(name).map_err(|error| format!("{name}: {error}; no file was changed"))?;
         let count = |of: &str| report[of].as_u64().and_then(|count| usize::try_from(count).ok());
@@ -98,32 +93,29 @@ pub(crate) fn accept(names: Vec<&'static str>) -> Result<u8, String> {
         let describe = |(states, transitions)| format!("{states} states and {transitions} transitions");
         let previous = before.map_or(String::new(), |before| format!(" (was {})", describe(before)));
         say(&format!("{name}: {}{previous}", describe(found)));
-        new.insert(name, found);
-        let (text, rows) = with_cells(&results, name, &cells_of(&report));
-        if rows == 0 {
-            tell!("{RESULTS} has no row for {name}; `{} figures {name}` prints the rows to add", program());
-        }
-        results = text;
+        new.counts.insert(name, found);
+        new.measured.insert(name, cells_of(&report));
     }
 
-    if new.is_empty() {
+    if new.counts.is_empty() {
         say("all counts match the pinned ones");
         return Ok(0);
     }
+    let document = results::updated(document, &new)?;
 
     say("Searching for a violation with each budget raised by one:");
     // A new configuration alone does not mean that the code has changed.
     let was_pinned = |name: &&str| configurations::named(name).is_some_and(|known| known.pinned.is_some());
     match widen::run(&widen::Arguments::before_pinning(
-        new.keys().copied().collect(),
-        new.keys().any(was_pinned),
+        new.counts.keys().copied().collect(),
+        new.counts.keys().any(was_pinned),
     )) {
         0 => {}
         1 => return Err("a property is violated with a raised budget; no file was changed".to_owned()),
         _ => return Err("interrupted; no file was changed".to_owned()),
     }
 
-    for (path, text) in [(counts::PATH, counts::file_with(&new)), (RESULTS, with_totals(results, &new))] {
+    for (path, text) in [(counts::PATH, counts::file_with(&new.counts)), (results::PATH, document)] {
         fs::write(path, text).map_err(|error| format!("cannot write {path}: {error}"))?;
     }
     say(&format!(
@@ -161,7 +153,10 @@ fn cells_of(report: &Value) -> Cells {
         grouped(thousands * 1000)
     });
     let bytes = report["bytes"].as_u64();
-    let represented = report["represented_states"].as_u64().filter(|all| *all > states);
+    let exhausted = match report["represented_states"].as_u64() {
+        Some(all) if all > states => format!("up to symmetry: orbits of {} states", grouped(all)),
+        _ => "yes".to_owned(),
+    };
     let taken = report["actions"].as_object().into_iter().flatten();
     let taken = taken.filter(|(_, count)| count.as_u64() > Some(0));
     let taken: Vec<String> = taken.map(|(kind, count)| format!("{kind} {}", number(count))).collect();
@@ -171,14 +166,7 @@ fn cells_of(report: &Value) -> Cells {
 
     Cells::from([
         ("name", format!("`{name}`")),
-        ("description", configurations::named(name).map_or("–", |known| known.reason).to_owned()),
-        (
-            "distinct states",
-            match represented {
-                Some(all) => format!("{} orbits of {} states", grouped(states), grouped(all)),
-                None => grouped(states),
-            },
-        ),
+        ("distinct states", grouped(states)),
         ("transitions", number(&report["transitions"])),
         ("depth", number(&report["depth"])),
         ("seconds", format!("{seconds:.1}")),
@@ -186,83 +174,11 @@ fn cells_of(report: &Value) -> Cells {
         ("states/s", speed),
         ("bytes/state", bytes.map_or("–".to_owned(), |bytes| grouped(bytes / states.max(1)))),
         ("rounds", number(&report["convergence_rounds_max"])),
-        ("exhausted", if represented.is_some() { "up to symmetry" } else { "yes" }.to_owned()),
+        ("exhausted", exhausted),
         ("actions", taken.join(", ")),
         ("distinct replicas", number(&memo["members"])),
         ("queues", number(&memo["queues"])),
         ("steps of one replica", number(&memo["steps"])),
         ("verdicts", number(&memo["verdicts"])),
     ])
-}
-
-/// Recomputes the totals of each set, using the `new` counts in place of the pinned ones.
-fn with_totals(mut document: String, new: &BTreeMap<&str, Pinned>) -> String {
-    for (command, set) in [("check --quick", Set::Quick), ("check", Set::Ci), ("check --deep", Set::Deep)] {
-        let direct = configurations::of_set(set);
-        let counts = direct.iter().filter_map(|known| new.get(known.name).copied().or(known.pinned));
-        let others = auxiliary::ALL.iter().filter(|model| model.set <= set).map(|model| model.pinned);
-        let states: Vec<u64> = counts.chain(others).map(|(states, _)| states as u64).collect();
-        let cells = Cells::from([
-            ("configurations", states.len().to_string()),
-            ("distinct states", grouped(states.iter().sum())),
-        ]);
-        document = with_cells(&document, command, &cells).0;
-    }
-    document
-}
-
-fn row<'a>(cells: impl Iterator<Item = &'a str>) -> String {
-    format!("| {} |", cells.collect::<Vec<_>>().join(" | "))
-}
-
-/// Replaces the cells in every row of `name`, and returns the new document and the number of those rows. Columns that
-/// `cells` lacks keep their values.
-fn with_cells(document: &str, name: &str, cells: &Cells) -> (String, usize) {
-    let prefix = format!("| `{name}` |");
-    let split = |line: &str| -> Vec<String> {
-        line.trim_matches('|').split('|').map(|cell| cell.trim().to_owned()).collect()
-    };
-    let mut headers = Vec::new();
-    let mut rows = 0;
-    let mut is_table = false;
-    let mut text = String::with_capacity(document.len());
-    for line in document.lines() {
-        if line.starts_with('|') && !is_table {
-            headers = split(line);
-        }
-        is_table = line.starts_with('|');
-        if line.starts_with(&prefix) {
-            let old = split(line);
-            let new = headers.iter().zip(&old).map(|(header, old)| cells.get(header.as_str()).unwrap_or(old));
-            text.push_str(&row(new.map(String::as_str)));
-            rows += 1;
-        } else {
-            text.push_str(line);
-        }
-        text.push('\n');
-    }
-    (text, rows)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn totals_follow_the_counts() {
-        let results = include_str!("../../RESULTS.md");
-        assert_eq!(with_totals(results.to_owned(), &BTreeMap::new()), results);
-        assert_ne!(with_totals(results.to_owned(), &BTreeMap::from([("quick", (1, 1))])), results);
-    }
-
-    #[test]
-    fn cells_replace_the_columns_with_their_headers() {
-        let document = "\
-            | name | why | depth |\n|---|---|---|\n| `one` | first | 3 |\n| `two` | `one` again | 4 |\n\n\
-            | name | actions |\n|---|---|\n| `one` | deliver 7 |\n";
-        let cells = Cells::from([("depth", "5".to_owned()), ("actions", "crash 1".to_owned())]);
-        let (text, rows) = with_cells(document, "one", &cells);
-        assert_eq!(rows, 2);
-        assert_eq!(text, document.replace("first | 3", "first | 5").replace("deliver 7", "crash 1"));
-    }
 }

@@ -10,6 +10,7 @@ pub(crate) mod names;
 pub(crate) mod process;
 pub(crate) mod replay;
 mod report;
+mod results;
 pub(crate) mod scenarios;
 pub(crate) mod sharding;
 pub(crate) mod simulate;

@@ -1,7 +1,5 @@
-//! The model of the disk engines finds every injected bug, and RESULTS.md has its pinned counts. CI exhausts the
-//! scenarios with `cargo model engine`.
+//! The model of the disk engines finds every injected bug. CI exhausts the scenarios with `cargo model engine`.
 
-use dkv_models::engine::SCENARIOS;
 use dkv_models::engine::bugs::EngineBug;
 use dkv_models::search::progress::Watch;
 
@@ -20,14 +18,4 @@ fn every_rule_has_a_bug() {
         .filter(|line| line.starts_with("    fn "));
     let (replaced, missing): (Vec<_>, Vec<_>) = rules.partition(|signature| injected.contains(signature));
     assert!(!replaced.is_empty() && missing.is_empty(), "no bug replaces {missing:?}");
-}
-
-#[test]
-fn the_results_have_every_scenario_and_bug() {
-    let results = include_str!("../../RESULTS.md").replace(',', "");
-    let counts = SCENARIOS.iter().map(|it| format!("| `{}` | {} | {} |", it.name, it.pinned.0, it.pinned.1));
-    let bugs = EngineBug::ALL.iter().map(|bug| format!("| `{}` | `{}` |", bug.name(), bug.scenario()));
-    for row in counts.chain(bugs) {
-        assert!(results.contains(&row), "models/RESULTS.md has no row {row}");
-    }
 }

@@ -20,7 +20,7 @@ use dkv_models::inputs::budgets::Budget;
 use dkv_models::properties::witnesses::Witness;
 use dkv_models::properties::{CONVERGENCE, SETUP_IS_ENABLED, STEPWISE, WITNESSES_BY_PROPERTY};
 use dkv_models::search::progress::Watch;
-use dkv_models::suite::{Order, auxiliary, check_all};
+use dkv_models::suite::{Order, check_all};
 use serde_json::Value;
 use stateright::{Checker as _, Model as _};
 
@@ -141,18 +141,6 @@ fn what_operators_ask_for_first_is_done() {
         let made =
             initial.iter().flat_map(|state| state.nodes().map(changes).chain([committed(state)])).max();
         assert!(made >= Some(requested), "{name}: {made:?} of {requested} membership changes were made");
-    }
-}
-
-#[test]
-fn the_results_say_how_much_is_exhausted() {
-    let results = include_str!("../../RESULTS.md").replace(',', "");
-    for (set, command) in [(Set::Quick, "check --quick"), (Set::Ci, "check"), (Set::Deep, "check --deep")] {
-        let pinned = of_set(set).into_iter().filter_map(|configuration| configuration.pinned);
-        let others = auxiliary::ALL.into_iter().filter(|model| model.set <= set).map(|model| model.pinned);
-        let states: Vec<usize> = pinned.chain(others).map(|(states, _)| states).collect();
-        let row = format!("| `{command}` | {} | {} |", states.len(), states.iter().sum::<usize>());
-        assert!(results.contains(&row), "models/RESULTS.md has no row {row}");
     }
 }
 

@@ -105,16 +105,3 @@ fn injected_bugs_of_whole_servers_break_each_property() {
         }
     }
 }
-
-#[test]
-fn the_results_have_every_configuration_of_the_actor_model() {
-    let results = include_str!("../../RESULTS.md").replace(',', "");
-    for model in auxiliary::ALL.iter().filter(|model| model.has_actors()) {
-        let name = format!("| `{}` |", model.name);
-        let counts = format!("| {} | {} |", model.pinned.0, model.pinned.1);
-        assert!(
-            results.lines().any(|row| row.starts_with(&name) && row.contains(&counts)),
-            "{name} {counts}"
-        );
-    }
-}

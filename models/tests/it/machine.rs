@@ -1,7 +1,5 @@
-//! The models of the state machine find every injected bug, and RESULTS.md has their pinned counts. CI exhausts the
-//! scenarios with `cargo model machine`.
+//! The models of the state machine find every injected bug. CI exhausts the scenarios with `cargo model machine`.
 
-use dkv_models::machine::SCENARIOS;
 use dkv_models::machine::bugs::MachineBug;
 use dkv_models::search::progress::Watch;
 
@@ -27,14 +25,4 @@ fn every_rule_has_a_bug() {
     assert!(rules.len() > 10, "{rules:?}");
     rules.retain(|rule| !injected.contains(rule));
     assert!(rules.is_empty(), "no bug replaces {rules:?}");
-}
-
-#[test]
-fn the_results_have_every_scenario_and_bug() {
-    let results = include_str!("../../RESULTS.md").replace(',', "");
-    let counts = SCENARIOS.iter().map(|it| format!("| `{}` | {} | {} |", it.name, it.pinned.0, it.pinned.1));
-    let bugs = MachineBug::ALL.iter().map(|bug| format!("| `{}` | `{}` |", bug.name(), bug.scenario()));
-    for row in counts.chain(bugs) {
-        assert!(results.contains(&row), "models/RESULTS.md has no row {row}");
-    }
 }

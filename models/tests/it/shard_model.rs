@@ -1,5 +1,4 @@
-//! The model of sharding finds every injected bug, and RESULTS.md has its pinned counts. CI exhausts the scenarios with
-//! `cargo model shard`.
+//! The model of sharding finds every injected bug. CI exhausts the scenarios with `cargo model shard`.
 
 use dkv_models::bugs::Bug;
 use dkv_models::configurations;
@@ -33,15 +32,5 @@ fn no_name_belongs_to_another_model() {
     }
     for name in ShardBug::ALL.iter().map(|bug| bug.name()) {
         assert!(Bug::from_name(name).is_none(), "{name}");
-    }
-}
-
-#[test]
-fn the_results_have_every_scenario_and_bug() {
-    let results = include_str!("../../RESULTS.md").replace(',', "");
-    let counts = SCENARIOS.iter().map(|it| format!("| `{}` | {} | {} |", it.name, it.pinned.0, it.pinned.1));
-    let bugs = ShardBug::ALL.iter().map(|bug| format!("| `{}` | `{}` |", bug.name(), bug.scenario()));
-    for row in counts.chain(bugs) {
-        assert!(results.contains(&row), "models/RESULTS.md has no row {row}");
     }
 }

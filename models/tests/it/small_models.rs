@@ -1,11 +1,10 @@
-//! The models of linked clusters, of authorization and of a takeover find every injected bug, and RESULTS.md has their
-//! pinned counts. CI exhausts the scenarios of the first two with `cargo model geo` and `cargo model auth`.
+//! The models of linked clusters, of authorization and of a takeover find every injected bug. CI exhausts the
+//! scenarios of the first two with `cargo model geo` and `cargo model auth`.
 
 macro_rules! tests {
     ($module:ident, $bug:ident) => {
         mod $module {
             use dkv_models::search::progress::Watch;
-            use dkv_models::$module::SCENARIOS;
             use dkv_models::$module::bugs::$bug;
 
             #[test]
@@ -23,18 +22,6 @@ macro_rules! tests {
                 let names = signatures.filter_map(|signature| signature.split_inclusive('(').next());
                 let (replaced, missing): (Vec<_>, Vec<_>) = names.partition(|name| injected.contains(name));
                 assert!(!replaced.is_empty() && missing.is_empty(), "no bug replaces {missing:?}");
-            }
-
-            #[test]
-            fn the_results_have_every_scenario_and_bug() {
-                let results = include_str!("../../RESULTS.md").replace(',', "");
-                let counts = SCENARIOS
-                    .iter()
-                    .map(|it| format!("| `{}` | {} | {} |", it.name, it.pinned.0, it.pinned.1));
-                let bugs = $bug::ALL.iter().map(|bug| format!("| `{}` | `{}` |", bug.name(), bug.scenario()));
-                for row in counts.chain(bugs) {
-                    assert!(results.contains(&row), "models/RESULTS.md has no row {row}");
-                }
             }
         }
     };

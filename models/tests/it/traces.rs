@@ -40,32 +40,6 @@ fn every_bug_that_breaks_a_promise_was_found() {
     assert!(found.len() >= 45, "{} bugs", found.len());
 }
 
-/// `cargo model bugs --save models/traces` generates both the table and the files.
-#[test]
-fn the_table_of_bugs_says_what_the_files_do() {
-    let results = include_str!("../../RESULTS.md");
-    let (_, section) = results.split_once("\n## Injected bugs\n").expect("it has that section");
-    let mut files = counterexamples();
-    let traces = files.values().filter(|path| path.extension().is_some_and(|kind| kind == "trace")).count();
-    let totals = format!("| {} | {} | {traces} | {} |", Bug::ALL.len(), files.len(), files.len() - traces);
-    assert!(section.contains(&totals), "models/RESULTS.md has no row {totals}");
-    for line in section.lines().filter(|line| line.starts_with("| `")) {
-        let cells: Vec<&str> = line.split('|').map(|cell| cell.trim().trim_matches('`')).collect();
-        let ["", name, _, property, found_by, _, steps, _, ""] = cells[..] else { panic!("{line}") };
-        let bug = Bug::from_name(name).unwrap_or_else(|| panic!("{name} is not a bug"));
-        let path = files.remove(&bug).unwrap_or_else(|| panic!("{bug} has no saved counterexample"));
-        let is_path = path.extension().is_some_and(|extension| extension == "trace");
-        assert_eq!(is_path, !found_by.starts_with("simulation"), "{bug}: found by {found_by}");
-        if is_path {
-            let text = fs::read_to_string(&path).expect("it can be read");
-            let Trace { configuration, property: broken, actions, .. } = text.parse().expect("a path");
-            let kept = (configuration.name, broken.as_str(), actions.len().to_string());
-            assert_eq!(kept, (found_by, property, steps.to_owned()), "{bug}");
-        }
-    }
-    assert_eq!(files.into_keys().collect::<Vec<_>>(), [], "these are not in the table");
-}
-
 #[test]
 fn of_a_bug_that_was_not_tried_nothing_is_said() {
     let bugs = [Bug::VotesTwice, Bug::VoteErased];
