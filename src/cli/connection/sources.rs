@@ -18,6 +18,9 @@ use crate::cli::prompt::Terminal;
 /// The flags that name a cluster.
 const NAMING: [&str; 2] = ["context", "endpoints"];
 
+/// The flags whose values belong to one cluster, apart from the password.
+const DESCRIBING: [&str; 6] = ["context", "endpoints", "cacert", "cert", "key", "user"];
+
 #[derive(Debug, thiserror::Error)]
 pub(super) enum SourceError {
     #[error(transparent)]
@@ -131,7 +134,7 @@ pub(super) fn resolve(given: &Given<'_>, misspelt: &[Misspelt]) -> Result<Additi
         VARIABLES.add(given, &["from", "from-cacert", "from-cert", "from-key"], &mut additions);
         VARIABLES.add_login(given, "from-", &mut additions);
     }
-    let sources = Sources::choose(given)?;
+    let sources = Sources::choose(given, misspelt)?;
     sources.warn_of_unused_variables();
     sources.add(given, &["endpoints", "cacert", "cert", "key", "command-timeout"], &mut additions);
     sources.add_login(given, "", &mut additions);
@@ -139,18 +142,18 @@ pub(super) fn resolve(given: &Given<'_>, misspelt: &[Misspelt]) -> Result<Additi
 }
 
 /// Whether a context that `DKV_CONTEXT` does not name gets `DKV_PASSWORD`.
-fn takes_lone_password(given: &Given<'_>, context: &Context) -> bool {
+fn takes_lone_password(given: &Given<'_>, context: &Context, misspelt: &[Misspelt]) -> bool {
     // `dkv context use` in another shell changes the current context, and the password must not follow it.
     let is_typed = given.has("context");
     let has_user = given.has("user") || context.contains_key("user");
-    // Beside one of these variables, the password is for the cluster or the user that it names.
-    let has_other_owner =
-        ["context", "endpoints", "user"].iter().any(|flag| variables::value(flag).is_some());
-    is_typed && has_user && !has_other_owner
+    // Beside a variable that describes a cluster, the password is for that cluster. A misspelling shows the same intent.
+    let has_other_cluster = DESCRIBING.iter().any(|flag| variables::value(flag).is_some());
+    let may_have_other_cluster = misspelt.iter().any(|found| DESCRIBING.contains(&found.flag));
+    is_typed && has_user && !has_other_cluster && !may_have_other_cluster
 }
 
 impl Sources {
-    fn choose(given: &Given<'_>) -> Result<Sources, SourceError> {
+    fn choose(given: &Given<'_>, misspelt: &[Misspelt]) -> Result<Sources, SourceError> {
         let exported = variables::value("context");
         let has_endpoints = variables::value("endpoints").is_some();
         let name = match (given.value("context"), exported.as_deref()) {
@@ -177,7 +180,7 @@ impl Sources {
         };
         let context = contexts.get(&name)?.clone();
         let uses_variables = !has_endpoints && exported.is_some_and(|exported| exported == *name);
-        let uses_password = uses_variables || takes_lone_password(given, &context);
+        let uses_password = uses_variables || takes_lone_password(given, &context, misspelt);
         Ok(Sources { context: Some((name, context)), uses_variables, uses_password })
     }
 
