@@ -111,7 +111,9 @@ pub(super) fn alarm_name(alarm: i32) -> &'static str {
 }
 
 async fn render(alarms: &[AlarmMember], options: &RequestOptions) -> Vec<u8> {
-    let members = cluster::known_members(&options.endpoints).await;
+    // Scripts poll the alarms, so they pay for the members' names only if a name is printed.
+    let prints_names = !options.json && !alarms.is_empty();
+    let members = if prints_names { cluster::known_members(&options.endpoints).await } else { Vec::new() };
     let mut json = AlarmsJson { alarms: Vec::new() };
     let mut lines = Vec::new();
     for found in alarms {
