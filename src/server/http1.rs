@@ -15,7 +15,7 @@ use tokio::task::JoinSet;
 pub(crate) struct Connection<B = String> {
     sender: SendRequest<B>,
     host: HeaderValue,
-    /// Moves the bytes. hyper reports the driver's error to the waiting request too, so its result is not read.
+    /// Moves the bytes. Its result is not read: a request in progress gets its error, and a later one "channel closed".
     _driver: JoinSet<hyper::Result<()>>,
 }
 
@@ -49,8 +49,7 @@ where
         bytes_max: usize,
     ) -> io::Result<Response<Bytes>> {
         let (head, body) = self.send(request).await?.into_parts();
-        let body = Limited::new(body, bytes_max).collect().await.map_err(io::Error::other)?;
-        Ok(Response::from_parts(head, body.to_bytes()))
+        Ok(Response::from_parts(head, read(body, bytes_max).await?))
     }
 }
 
@@ -58,12 +57,17 @@ impl Connection {
     /// Returns the body of a `GET`. A status other than 200 is an error.
     pub(crate) async fn get(&mut self, path: &str, bytes_max: usize) -> io::Result<Bytes> {
         let request = Request::get(path).body(String::new()).map_err(io::Error::other)?;
-        let response = self.fetch(request, bytes_max).await?;
+        let response = self.send(request).await?;
         if response.status() != StatusCode::OK {
             return Err(io::Error::other(format!("GET {path} returned {}", response.status())));
         }
-        Ok(response.into_body())
+        read(response.into_body(), bytes_max).await
     }
+}
+
+async fn read(body: Incoming, bytes_max: usize) -> io::Result<Bytes> {
+    let collected = Limited::new(body, bytes_max).collect().await.map_err(io::Error::other)?;
+    Ok(collected.to_bytes())
 }
 
 #[cfg(test)]
@@ -103,8 +107,11 @@ mod tests {
     #[tokio::test]
     async fn a_refusal_and_a_long_body_are_errors() {
         let (mut connection, mut server) = connected().await;
-        let (got, _) = tokio::join!(connection.get("/status", 3), answer(&mut server, "403 Forbidden", "no"));
+        let (got, _) =
+            tokio::join!(connection.get("/status", 3), answer(&mut server, "403 Forbidden", "not for you"));
         assert_eq!(got.expect_err("it is refused").to_string(), "GET /status returned 403 Forbidden");
+
+        let (mut connection, mut server) = connected().await;
         let (got, _) = tokio::join!(connection.get("/status", 3), answer(&mut server, "200 OK", "four"));
         assert_eq!(got.expect_err("it is too long").to_string(), "length limit exceeded");
     }
