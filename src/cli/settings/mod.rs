@@ -457,9 +457,15 @@ mod tests {
             "\nmilk_litres = 3",
             "milk_litres: there is no such setting; the nearest known name is milk-litres",
         );
+        refused(
+            "\nauto_replace = 'on'",
+            "auto_replace: there is no such setting; the cluster stores it, so use",
+        );
         refused("\nEgs = 3", "Egs: there is no such setting; the nearest known name is eggs");
         refused("\nconfig-file = 'other'", "config-file: a file cannot name another");
         refused("\nsecret = 3", "secret: there is no such setting");
+        let far = with("quota = 3", &[], &[]).expect_err("it is unknown").to_string();
+        assert!(far.ends_with("quota: there is no such setting"), "{far}");
         refused("\nname = 1.5", "name: the value must be a string");
         refused("\nname = ", "");
         fs::remove_file(&path).expect("it is there");

@@ -4,6 +4,7 @@
 //! In a TOML file it is refused.
 
 use super::{Found, SettingsError, Source, etcd};
+use crate::server::api::is_replicated_setting;
 
 /// Without one of these, a member would be less protected, or would start with other data or another cluster.
 const GUARDED: [&str; 5] =
@@ -41,11 +42,21 @@ impl Unknown {
         let distances =
             known.iter().map(|name| (strsim::osa_distance(&letters, &self::letters(name)), *name));
         let (distance, nearest) = distances.min().expect("some names are known");
-        let hint = format!("the nearest known name is {}", self.spell(nearest));
+        // `auto-replace` is close to `replace`, which removes a member.
+        let dashed = key.replace('_', "-");
+        let is_replicated = is_replicated_setting(&dashed);
+        let hint = if is_replicated {
+            format!("the cluster stores it, so use `dkv config set {dashed}`")
+        } else {
+            format!("the nearest known name is {}", self.spell(nearest))
+        };
 
         // etcd cannot read TOML, so this refusal cannot stop a configuration that works with etcd.
         if *source == Source::Toml && !setting.starts_with(etcd::EXPERIMENTAL) {
-            return Err(self.found.invalid(format!("there is no such setting; {hint}")));
+            // A name that differs in more than a third of the letters is another setting, and no correction.
+            let is_near = distance * 3 <= letters.len();
+            let hint = if is_replicated || is_near { format!("; {hint}") } else { String::new() };
+            return Err(self.found.invalid(format!("there is no such setting{hint}")));
         }
 
         let is_misspelt = distance <= if letters.len() < 10 { 1 } else { 2 };

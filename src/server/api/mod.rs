@@ -48,6 +48,7 @@ mod takeover;
 mod watch;
 mod web;
 
+pub(crate) use self::admin::settings::is_replicated_setting;
 pub(crate) use self::auth::Jwt;
 pub(crate) use self::backend::EtcdSnapshots;
 pub use self::compat::{LEAST_REVISION, messages, proto, read_refusal};

@@ -88,6 +88,11 @@ fn parse_flag(text: &str) -> Option<bool> {
     }
 }
 
+/// Whether `dkv config set` takes this name.
+pub(crate) fn is_replicated_setting(name: &str) -> bool {
+    TABLE.iter().any(|row| row.name == name)
+}
+
 fn show_flag(is_on: bool) -> String {
     if is_on { "on" } else { "off" }.to_owned()
 }
