@@ -18,9 +18,11 @@ use tonic::Status;
 use super::MaintenanceService;
 use crate::core::auth::Need;
 use crate::core::kv::View;
+use crate::core::raft::NodeId;
 use crate::server::api::member::caller;
 use crate::server::api::member::contact::{Contact, StatusError};
 use crate::server::node::Liveness;
+use crate::server::node::client::Client;
 use crate::server::node::metrics::integrity::REMEDY;
 use crate::server::node::quota::QuotaUsage;
 use crate::server::proto::{AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, AlarmType};
@@ -38,10 +40,11 @@ pub(crate) struct Omissions(Mutex<BTreeSet<u64>>);
 
 impl Omissions {
     /// Logs each peer that the list before still had. Probes ask too often for a line at every call.
-    fn report(&self, reasons: BTreeMap<u64, String>) {
+    fn report(&self, client: &Client, reasons: BTreeMap<u64, String>) {
         let mut known = self.0.lock().expect("no holder panics");
         for (id, reason) in reasons.iter().filter(|(id, _)| !known.contains(id)) {
-            tracing::warn!("the list of alarms leaves out member {id:x}, which {reason}");
+            let member = client.label(NodeId(*id));
+            tracing::warn!("the list of alarms leaves out member {member}, which {reason}");
         }
         *known = reasons.into_keys().collect();
     }
@@ -109,7 +112,7 @@ impl MaintenanceService {
                 Err(reason) => _ = reasons.insert(id, reason),
             }
         }
-        self.omissions.report(reasons);
+        self.omissions.report(&self.member.client, reasons);
         alarms
     }
 

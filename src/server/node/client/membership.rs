@@ -12,6 +12,7 @@ use crate::core::machine::Level;
 use crate::core::raft::NodeId;
 use crate::core::replica::Failure;
 use crate::server::node::membership::admission::Refusals;
+use crate::server::node::membership::label;
 use crate::server::node::membership::liveness::Liveness;
 
 impl Client {
@@ -19,6 +20,11 @@ impl Client {
     #[must_use]
     pub fn members(&self) -> Vec<Listed> {
         self.published.roster.latest().value.list(&self.config.initial_members)
+    }
+
+    /// The name and the id of a member, for the log.
+    pub(crate) fn label(&self, member: NodeId) -> String {
+        label(&self.published.roster.latest().value, member)
     }
 
     /// Like [`members`](Client::members), but returns `None` in the moment in which the list is newer than the view.

@@ -273,7 +273,9 @@ impl<F: DiskFile> AdmissionFiles<F> {
                 self.save_positions();
                 done.answer(());
             }
-            Command::OtherCluster(peer, true) => refused.insert(peer, PeerRefusal::OtherCluster),
+            Command::OtherCluster(peer, true) => {
+                refused.insert(peer, PeerRefusal::OtherCluster, &roster.latest().value)
+            }
             Command::OtherCluster(peer, false) => refused.remove_other_cluster(peer),
         }
         Ok(())
@@ -294,7 +296,7 @@ impl<F: DiskFile> AdmissionFiles<F> {
         let answer = self.change(|admission| admission.answer(claim, roster.has_lost(from)))?;
         match answer {
             Answer::Accepted(_) => refused.remove(from),
-            Answer::Refused { refusal, .. } => refused.insert(from, PeerRefusal::Admission(refusal)),
+            Answer::Refused { refusal, .. } => refused.insert(from, PeerRefusal::Admission(refusal), roster),
             Answer::Stranger | Answer::WrongReceiver | Answer::Removed { .. } => {}
         }
         Ok(answer)
@@ -311,7 +313,7 @@ struct RefusedPeers<'a> {
 
 impl RefusedPeers<'_> {
     /// Records why a peer is refused, and logs a refused admission.
-    fn insert(&mut self, peer: NodeId, refusal: PeerRefusal) {
+    fn insert(&mut self, peer: NodeId, refusal: PeerRefusal, roster: &Roster) {
         let known = self.refusals.insert(peer, refusal);
         // A refused peer may be started again and again, so only a new reason is logged.
         if known == Some(refusal) {
@@ -319,7 +321,8 @@ impl RefusedPeers<'_> {
         }
         self.publish();
         if let PeerRefusal::Admission(reason) = refusal {
-            self.process.report(Event::Warning(format!("member {peer:x} may not take part: {reason}")));
+            let peer = super::label(roster, peer);
+            self.process.report(Event::Warning(format!("member {peer} may not take part: {reason}")));
         }
     }
 

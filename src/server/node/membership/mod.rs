@@ -17,6 +17,14 @@ use crate::core::host::metadata::Roster;
 use crate::core::raft::{Index, NodeId};
 use crate::server::handoff::Watch;
 
+/// The name and the id of a member for the log, as in `b (2)`. A member that has never started has only an id.
+pub(crate) fn label(roster: &Roster, member: NodeId) -> String {
+    match roster.note(member) {
+        Some(note) if !note.name.is_empty() => format!("{} ({member:x})", note.name.escape_debug()),
+        _ => format!("{member:x}"),
+    }
+}
+
 /// Completes when this server has applied the removal of `member`.
 pub(crate) async fn wait_for_removal(roster: &Watch<Index, Roster>, member: NodeId) {
     let mut seen = roster.latest();

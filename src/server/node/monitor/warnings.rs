@@ -53,7 +53,8 @@ pub(crate) async fn log_slowness<N>(client: &Client, log: &impl Fn(Level, &str))
             let line = match part {
                 Part::Disk => format!("the disk is slow: syncs of the log take {millis} ms"),
                 Part::Link(peer) => {
-                    format!("the link with member {peer:x} is slow: heartbeats or entries take {millis} ms")
+                    let peer = client.label(*peer);
+                    format!("the link with member {peer} is slow: heartbeats or entries take {millis} ms")
                 }
             };
             log(Level::WARN, &line);
@@ -61,7 +62,7 @@ pub(crate) async fn log_slowness<N>(client: &Client, log: &impl Fn(Level, &str))
         for part in logged.keys().filter(|part| !slow.contains_key(*part)) {
             let line = match part {
                 Part::Disk => "the disk is no longer slow".to_owned(),
-                Part::Link(peer) => format!("the link with member {peer:x} is no longer slow"),
+                Part::Link(peer) => format!("the link with member {} is no longer slow", client.label(*peer)),
             };
             log(Level::INFO, &line);
         }

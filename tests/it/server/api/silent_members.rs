@@ -55,10 +55,10 @@ async fn the_alarm_list_leaves_out_a_peer_that_is_paused_or_replaced_by_another_
 
     c.signal("-STOP");
     assert_eq!(alarms(&a).await.expect("a paused peer does not fail the call"), []);
-    a.await_log("leaves out member 3, which is not responding");
+    a.await_log("leaves out member c (3), which is not responding");
     drop(c);
     assert_eq!(alarms(&b).await.expect("a wrong server does not fail the call"), []);
-    b.await_log("leaves out member 3");
+    b.await_log("leaves out member c (3)");
 }
 
 #[test]

@@ -73,7 +73,7 @@ fn a_member_that_lost_its_directory_is_noticed_and_refused() {
     fs::remove_dir_all(path("c")).expect("the directory exists");
     fs::rename(path("kept"), path("c")).expect("the directory exists");
     assert_value(&start_member("c"), "4");
-    a.await_log("member 3 may not take part: its data directory is new or belongs to another member");
+    a.await_log("member c (3) may not take part: its data directory is new or belongs to another member");
 }
 
 /// Checks that a copy of a running member's directory is refused, even after all members have stopped. The copy records
