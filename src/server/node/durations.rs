@@ -37,7 +37,7 @@ impl Unit {
 
     /// Parses a bare number of this unit, or a duration that is a multiple of it.
     fn count(self, text: &str) -> Result<u128, String> {
-        let Unit { length, plural, example, .. } = self;
+        let Unit { length, plural, symbol, example } = self;
         if let Ok(count) = text.parse() {
             return Ok(count);
         }
@@ -45,7 +45,11 @@ impl Unit {
             return Err(format!("expected a whole number of {plural}, or a duration such as {example}"));
         };
         if !duration.as_nanos().is_multiple_of(length.as_nanos()) {
-            return Err(format!("the duration is not a whole number of {plural}"));
+            // A year has 365.25 days, so `1y` and `365d` are refused where a user least expects it.
+            let nearest = (duration.as_nanos() + length.as_nanos() / 2) / length.as_nanos();
+            return Err(format!(
+                "the duration is not a whole number of {plural}: the nearest is {nearest}{symbol}"
+            ));
         }
         Ok(duration.as_nanos() / length.as_nanos())
     }
@@ -119,7 +123,7 @@ mod tests {
             ("soon", malformed),
             ("-5", malformed),
             ("7.5", malformed),
-            ("7500us", "the duration is not a whole number of milliseconds"),
+            ("7500us", "the duration is not a whole number of milliseconds: the nearest is 8ms"),
             ("4", "the minimum is 5ms"),
             ("0s", "the minimum is 5ms"),
             ("10m 1ms", "the maximum is 600000ms"),
