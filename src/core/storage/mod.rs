@@ -1,7 +1,8 @@
 //! What a server decides about its files.
 //!
 //! Each decision is a value, or a procedure over a trait that has only the I/O. The server implements those traits with
-//! files, and the simulation and the models implement them with maps.
+//! files, and the simulation and the models implement them with maps. The log is not here: `server/node/storage/wal`
+//! writes and syncs it.
 //!
 //! | file | decides |
 //! |---|---|
