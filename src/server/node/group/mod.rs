@@ -49,14 +49,13 @@ use super::runtime::random;
 use super::settings::{Extras, Settings};
 use super::storage::applied_hint::{self, AppliedHint};
 use super::storage::corruption::REPLACE;
+use super::storage::disk::Disk;
 use super::storage::disk::any::AnyDisk;
-use super::storage::disk::{Disk, free_bytes};
-use super::storage::engine::{Monitor, SharedEngine, StoredEngine, Stores, start};
+use super::storage::engine::{Monitor, Replayed, Stores, replay_log};
 use super::storage::pulse::Pulse;
 use super::storage::wal::{OpenError, Wal};
 use super::transport::GroupQueues;
 use super::transport::peers::Peers;
-use crate::core::apply::{Flushable, replay};
 use crate::core::codec::recording::format::Start;
 use crate::core::host::admission::LogPosition;
 use crate::core::host::metadata::Roster;
@@ -64,7 +63,7 @@ use crate::core::host::{self, Host, Output, ReplicaEffects};
 use crate::core::raft::{Bytes, Durable, Index, Limits, Node};
 use crate::core::replica::{Replica, Rules};
 use crate::core::requests::freshness::Tracker;
-use crate::core::state_machine::{Response, StateMachine};
+use crate::core::state_machine::Response;
 use crate::core::storage::directory::genesis;
 use crate::server::handoff::{Sender, Watch, queue, watch};
 
@@ -76,9 +75,6 @@ const WAITING_PACKETS_MAX: usize = 1 << 13;
 
 /// The capacity of queues that must lose nothing. The replica's limits bound what is in them.
 const UNBOUNDED: usize = usize::MAX;
-
-/// A start flushes only if the disk has this much space beyond the flush. fjall keeps it free for a compaction.
-const REPLAY_RESERVE_BYTES: u64 = 512 << 20;
 
 /// A group as it was read from its directory. Nothing runs yet.
 pub(crate) struct Restored<D: Disk, R> {
@@ -119,10 +115,7 @@ pub(crate) fn open_log<D: Disk>(
 ) -> io::Result<(Wal<Arc<D>>, Durable<Bytes>)> {
     match Wal::open(Arc::clone(directory), settings.segment_bytes) {
         Ok((wal, durable)) => {
-            // A log that ends before an entry which this member has applied has lost its tail.
-            let applied = applied_hint::Found::read(directory).in_log(wal.id());
-            let (file, offset_bytes) = wal.end();
-            applied_hint::is_reached(applied, &durable, file, offset_bytes)?;
+            applied_hint::check_log(directory, &wal, &durable)?;
             Ok((wal, durable))
         }
         Err(OpenError::Missing) => {
@@ -150,18 +143,7 @@ impl<D: Disk<File: Send> + Send + Sync + 'static, R: Rules> Restored<D, R> {
 
         let quota_bytes = settings.quota_bytes;
         let restore = move || {
-            let StoredEngine { engine, mut writer, .. } = start::open(&stores, &durable, quota_bytes)?;
-            let mut store = StateMachine::open(engine);
-            let roster = replay(&mut store, &durable, applied, |engine| -> Result<(), ServerError> {
-                // The flush thread does not run yet.
-                if let Some(writer) = &mut writer
-                    && flushes_during_replay(engine, &stores)
-                {
-                    stores.monitor.check_running()?;
-                    writer.flush(engine, true)?;
-                }
-                Ok(())
-            })?;
+            let Replayed { store, writer, roster } = replay_log(&stores, &durable, applied, quota_bytes)?;
             Ok::<_, ServerError>((stores, durable, store, writer, roster))
         };
         let (stores, durable, store, writer, roster) =
@@ -273,21 +255,6 @@ impl<D: Disk<File: Send> + Send + Sync + 'static, R: Rules> Restored<D, R> {
         };
         Ok((Standby { replica, effects, roster, channels, recorder }, client, queues, workers.guard))
     }
-}
-
-/// Whether a start writes the changes of the entries that it has replayed so far.
-fn flushes_during_replay(engine: &SharedEngine, stores: &Stores) -> bool {
-    // Only a change of engine replays more than fitted into memory before. A conversion needs small flushes.
-    let options = &stores.options;
-    let due_bytes =
-        if engine.awaits_conversion() { options.flush_bytes() } else { 4 * options.unflushed_bytes_max() };
-    let size_bytes = engine.unflushed_bytes();
-    if size_bytes < due_bytes {
-        return false;
-    }
-    // A flush that does not fit would fail the start. The flush thread waits for space instead, while reads are served.
-    let free_bytes = stores.disk.path().and_then(|path| free_bytes(&path));
-    free_bytes.is_none_or(|free_bytes| free_bytes >= 4 * size_bytes + REPLAY_RESERVE_BYTES)
 }
 
 /// Starts the thread that records the replica's inputs, if the settings ask for a recording. The recording begins with

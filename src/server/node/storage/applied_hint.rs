@@ -13,6 +13,7 @@ use crate::core::raft::{Bytes, Durable, EntryId};
 use crate::server::node::storage::corruption::{Corruption, GO_ON_WITHOUT, Kind};
 use crate::server::node::storage::disk::{Disk, DiskFile, is_full};
 use crate::server::node::storage::two_slot::TwoSlotFile;
+use crate::server::node::storage::wal::Wal;
 
 const FILE: &str = "committed";
 const MAGIC: &[u8; 8] = b"DKVCOMM1";
@@ -89,6 +90,17 @@ pub fn is_reached(
         format!("the log ends at entry {}, but the member had applied entry {committed}", durable.last());
     let offset_bytes = offset_bytes as u64;
     Err(Corruption { kind: Kind::Missing, file, offset_bytes, reason, remedy: GO_ON_WITHOUT })
+}
+
+/// Checks that a log which was just opened has not lost an entry that the member had applied.
+pub(crate) fn check_log(
+    disk: &impl Disk,
+    wal: &Wal<impl Disk>,
+    durable: &Durable<Bytes>,
+) -> Result<(), Corruption> {
+    let applied = Found::read(disk).in_log(wal.id());
+    let (file, offset_bytes) = wal.end();
+    is_reached(applied, durable, file, offset_bytes)
 }
 
 fn to_bytes(log: u64, committed: EntryId) -> Vec<u8> {

@@ -146,12 +146,16 @@ impl Turns {
     /// Those of the first `rounds` rounds.
     #[must_use]
     pub fn within(&self, rounds: u64) -> Turns {
-        let end = rounds.saturating_mul(TURNS_PER_ROUND);
+        self.before(rounds.saturating_mul(TURNS_PER_ROUND))
+    }
+
+    /// Those before this one.
+    pub(crate) fn before(&self, end: u64) -> Turns {
         let spans = self.0.iter().filter(|(first, _)| *first < end);
         Turns(spans.map(|(first, last)| (*first, (*last).min(end - 1))).collect())
     }
 
-    fn contains(&self, turn: u64) -> bool {
+    pub(crate) fn contains(&self, turn: u64) -> bool {
         self.0.iter().any(|(first, last)| (*first..=*last).contains(&turn))
     }
 }

@@ -24,8 +24,8 @@ pub enum Fault {
     /// This operation and all later ones fail until [`SimulatedDisk::crash`]. The crash may keep part of a
     /// failed write.
     PowerLoss,
-    /// Only this operation fails, and it has no effect. As on Linux, a failed sync discards the file's
-    /// unsynced writes.
+    /// Only this operation fails, and it has no effect. As on Linux, a failed sync leaves the file's
+    /// unsynced writes readable until the next crash, but no later sync stores them.
     Broken,
     /// Writes that extend a file fail from this operation until [`SimulatedDisk::free`].
     Full,
@@ -114,16 +114,8 @@ impl SimulatedDisk {
     pub fn crash(&self, random: &mut Random) {
         let mut state = self.state();
         for content in &mut state.files {
-            for (offset, bytes) in std::mem::take(&mut content.unsynced) {
-                // All, nothing, or some of its sectors.
-                let kept = random.below(3);
-                let sectors = bytes.chunks(SECTOR_BYTES).enumerate();
-                for (number, sector) in sectors {
-                    if kept == 0 || (kept == 1 && random.chance(500)) {
-                        write(&mut content.durable, offset + number * SECTOR_BYTES, sector);
-                    }
-                }
-            }
+            content.write_back(random);
+            content.unsynced.clear();
             content.bytes.clone_from(&content.durable);
         }
         let changes = std::mem::take(&mut state.unsynced_names);
@@ -137,6 +129,31 @@ impl SimulatedDisk {
         state.fault = None;
     }
 
+    /// Makes some unsynced writes durable, as the kernel may at any time.
+    #[cfg(feature = "std")]
+    pub(crate) fn write_back(&self, random: &mut Random) {
+        for content in &mut self.state().files {
+            content.write_back(random);
+        }
+    }
+
+    /// Drops some clean pages from the cache. The writes that a failed sync has discarded are then no longer readable.
+    #[cfg(feature = "std")]
+    pub(crate) fn evict(&self, random: &mut Random) {
+        const PAGE_BYTES: usize = 4096;
+        for content in self.state().files.iter_mut().filter(|content| content.unsynced.is_empty()) {
+            for (number, page) in content.bytes.chunks_mut(PAGE_BYTES).enumerate() {
+                if random.chance(500) {
+                    continue;
+                }
+                let stored = content.durable.get(number * PAGE_BYTES..).unwrap_or_default();
+                let length = stored.len().min(page.len());
+                page[..length].copy_from_slice(&stored[..length]);
+                page[length..].fill(0);
+            }
+        }
+    }
+
     /// Silently corrupts the durable content of a file, for example with a bit flip or a misdirected write.
     ///
     /// # Panics
@@ -147,6 +164,20 @@ impl SimulatedDisk {
         let content = &mut state.files[number];
         damage(&mut content.durable);
         content.bytes.clone_from(&content.durable);
+    }
+}
+
+impl Content {
+    /// Stores all, none or some of the sectors of each unsynced write.
+    fn write_back(&mut self, random: &mut Random) {
+        for (offset, bytes) in &self.unsynced {
+            let kept = random.below(3);
+            for (number, sector) in bytes.chunks(SECTOR_BYTES).enumerate() {
+                if kept == 0 || (kept == 1 && random.chance(500)) {
+                    write(&mut self.durable, offset + number * SECTOR_BYTES, sector);
+                }
+            }
+        }
     }
 }
 

@@ -34,7 +34,7 @@ use crate::server::node::runtime::random;
 pub(crate) type Cursor = crate::core::checkpoint::copy::Cursor<Vec<u8>>;
 pub(crate) type Fetch = crate::core::checkpoint::copy::Fetch<Vec<u8>>;
 
-/// The size of a piece of rows.
+/// The size of a piece of rows in a server.
 const ROWS_BYTES: u64 = 4 << 20;
 
 /// The largest piece that a recipient accepts: twice the flushes that any donor keeps.
@@ -231,8 +231,9 @@ impl Piece {
 }
 
 /// The donor of a member.
-#[derive(Default)]
 pub(crate) struct Source {
+    /// The size of a piece of rows.
+    rows_bytes: u64,
     state: Mutex<Option<State>>,
     /// Takes the place of `state` if the engine is in memory. The apply thread decides how long it lasts.
     image: Mutex<Weak<Image<SharedEngine>>>,
@@ -250,7 +251,17 @@ struct KeptFlush {
     summary: Summary,
 }
 
+impl Default for Source {
+    fn default() -> Source {
+        Source::new(ROWS_BYTES)
+    }
+}
+
 impl Source {
+    pub(crate) fn new(rows_bytes: u64) -> Source {
+        Source { rows_bytes, state: Mutex::default(), image: Mutex::default() }
+    }
+
     fn state(&self) -> MutexGuard<'_, Option<State>> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -291,7 +302,7 @@ impl Source {
     pub(crate) fn piece(&self, to: NodeId, cursor: Option<Cursor>) -> io::Result<Vec<u8>> {
         let image = self.image.lock().unwrap_or_else(PoisonError::into_inner).upgrade();
         if let Some(image) = image {
-            return piece_of_image(&image, to, cursor);
+            return piece_of_image(&image, to, cursor, self.rows_bytes);
         }
         let mut guard = self.state();
         let Some(state) = &mut *guard else { return Ok(Piece::nothing()) };
@@ -310,13 +321,18 @@ impl Source {
             Answer::Start(id) => (START, id, Vec::new()),
             Answer::Rows(id, from) => (ROWS, id, from.min(END.to_vec())),
         };
-        let (rows, rest) = base.piece(from, Some(END.to_vec()), ROWS_BYTES)?;
+        let (rows, rest) = base.piece(from, Some(END.to_vec()), self.rows_bytes)?;
         Ok(Piece::encode(kind, id, rest, &summary, &rows))
     }
 }
 
 /// The rows of an engine in memory, with the keys that a store would give them. All values are in their rows.
-fn piece_of_image(image: &Image<SharedEngine>, to: NodeId, cursor: Option<Cursor>) -> io::Result<Vec<u8>> {
+fn piece_of_image(
+    image: &Image<SharedEngine>,
+    to: NodeId,
+    cursor: Option<Cursor>,
+    rows_bytes: u64,
+) -> io::Result<Vec<u8>> {
     let (kind, id, from) = match image.answer(to, cursor) {
         Answer::Start(id) => (START, id, Vec::new()),
         Answer::Rows(id, from) => (ROWS, id, from),
@@ -340,7 +356,7 @@ fn piece_of_image(image: &Image<SharedEngine>, to: NodeId, cursor: Option<Cursor
         for row in found {
             let (key, row) = row?;
             let key = stored_key(number, &key);
-            if size_bytes >= ROWS_BYTES {
+            if size_bytes >= rows_bytes {
                 return Ok(Piece::encode(kind, id, Some(key), &summary, &rows));
             }
             size_bytes += change_bytes(&key, Some(&row));

@@ -13,7 +13,7 @@
 //! | `btree`, `blocks`, `lsm` | the two libraries, and the checksums beneath redb |
 //! | `versions`, `compactor` | the files of fjall's tree, and the thread that merges them |
 //! | `base`, `reclaimer` | a view of a store, and the disk space that old views may keep |
-//! | `stores`, `start` | the stores of a directory, and which one a member starts from |
+//! | `stores`, `start`, `replay` | the stores of a directory, which one a member starts from, and the entries after it |
 //! | `writer`, `stored` | write flushes; fill a new engine |
 //! | `copy` | the messages and the donor of a copy to another member |
 //! | `monitor` | counters, and what a store tells the server |
@@ -32,6 +32,7 @@ mod maps;
 mod monitor;
 mod options;
 mod reclaimer;
+mod replay;
 mod shared;
 pub(crate) mod start;
 mod store;
@@ -44,6 +45,7 @@ pub(crate) use self::base::{Base, forbid_reads_on_this_thread, report_reads_on_t
 pub(crate) use self::monitor::Monitor;
 pub use self::options::{EngineKind, Options};
 pub(crate) use self::reclaimer::is_ended_read;
+pub(crate) use self::replay::{Replayed, replay_log};
 pub(crate) use self::shared::Flush;
 pub use self::shared::SharedEngine;
 pub(crate) use self::store::{Store, Write};

@@ -1,8 +1,10 @@
 //! The choice of an engine, and its sizes.
 
 use std::fmt;
+use std::time::Duration;
 
 use crate::core::apply::BACKLOG_FLUSHES;
+use crate::server::node::storage::preallocator::FULL_DISK_PAUSE;
 
 /// Where a member keeps its keys. The members of one cluster may differ.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -51,6 +53,8 @@ pub struct Options {
     pub(crate) groups: u64,
     /// The memory for flushes that members which copy the store still need. One that falls further behind starts over.
     pub(crate) kept_flush_bytes: u64,
+    /// The time between two attempts to write a flush to a full disk.
+    pub(crate) full_disk_pause: Duration,
 }
 
 impl Options {
@@ -72,6 +76,7 @@ impl Options {
             direct_io: false,
             groups: 1,
             kept_flush_bytes: Options::KEPT_FLUSH_BYTES,
+            full_disk_pause: FULL_DISK_PAUSE,
         }
     }
 

@@ -5,6 +5,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
 use std::{io, thread};
 
 use super::layer::split;
@@ -17,7 +18,6 @@ use crate::core::machine::{IndexRow, Reference, Value};
 use crate::core::raft::Bytes;
 use crate::server::node::storage::corruption::system_remedy;
 use crate::server::node::storage::disk::is_full;
-use crate::server::node::storage::preallocator::FULL_DISK_PAUSE;
 
 /// The remedy for a damaged store.
 pub(super) const REMEDY: &str = "Start this member with --replace and an empty data directory. If no other member is \
@@ -103,6 +103,7 @@ pub(super) struct Role {
     pub(super) name: String,
     pub(super) monitor: Arc<Monitor>,
     pub(super) reclaimer: Weak<Reclaimer>,
+    pub(super) full_disk_pause: Duration,
     /// Whether the member runs on this store. Any other store is given up when the disk is full.
     pub(super) is_live: AtomicBool,
     /// Whether its writer is gone. The directory may then belong to another process.
@@ -131,7 +132,7 @@ impl Role {
             }
             self.monitor.is_full.store(true, Ordering::Relaxed);
             self.monitor.check_running()?;
-            thread::sleep(FULL_DISK_PAUSE);
+            thread::sleep(self.full_disk_pause);
         }
     }
 

@@ -72,6 +72,7 @@ impl Stores {
             name: name.to_owned(),
             monitor,
             reclaimer: Arc::downgrade(&self.reclaimer),
+            full_disk_pause: self.options.full_disk_pause,
             is_live: false.into(),
             is_closed: false.into(),
             failure: OnceLock::new(),
