@@ -20,7 +20,7 @@ pub(crate) mod load;
 mod progress;
 pub(crate) mod regions;
 pub(crate) mod rounds;
-mod scratch;
+pub(super) mod scratch;
 pub(crate) mod shards;
 pub(crate) mod side_by_side;
 mod steady;

@@ -50,7 +50,7 @@ impl Drop for Scratch {
 }
 
 /// The space that the files below a directory take. A file that vanishes meanwhile counts as empty.
-pub(super) fn disk_bytes(directory: &Path) -> u64 {
+pub(crate) fn disk_bytes(directory: &Path) -> u64 {
     let size = |entry: fs::DirEntry| match entry.metadata() {
         Ok(metadata) if metadata.is_dir() => disk_bytes(&entry.path()),
         metadata => metadata.map_or(0, |metadata| metadata.blocks() * 512),

@@ -13,6 +13,7 @@ pub(crate) mod scenario_file;
 mod seeds;
 pub(crate) mod servers;
 mod stopwatch;
+pub(crate) mod stores;
 pub(crate) mod summary;
 pub(crate) mod trial;
 pub(crate) mod wal;

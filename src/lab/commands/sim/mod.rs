@@ -4,6 +4,7 @@ mod bench;
 mod logs;
 mod replay;
 mod servers;
+mod stores;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -70,6 +71,9 @@ pub(crate) struct Arguments {
 enum Command {
     /// Simulate with the real write-ahead log, and check its content after every crash
     Logs(logs::Arguments),
+    /// Run the real log, snapshots and stores through disk faults, restarts and power cuts
+    #[command(after_long_help = include_str!("../help/sim-stores.md"))]
+    Stores(stores::Arguments),
     /// Simulate whole servers, each seed with its own combination of features and size limits
     #[command(after_long_help = include_str!("../help/sim-servers.md"))]
     Servers(servers::Arguments),
@@ -101,6 +105,7 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
     match &arguments.command {
         Some(Command::Bench(arguments)) => return bench::run(arguments),
         Some(Command::Logs(arguments)) => return logs::run(arguments),
+        Some(Command::Stores(arguments)) => return stores::run(arguments),
         Some(Command::Servers(arguments)) => return servers::run(arguments),
         Some(Command::Shards(arguments)) => return servers::run_preset(Feature::Shards, arguments),
         Some(Command::Links(arguments)) => return servers::run_preset(Feature::Links, arguments),
