@@ -45,6 +45,8 @@ pub(super) struct Context<'a> {
     pub(super) sizes: Sizes,
     pub(super) history: History,
     pub(super) promises: Promises,
+    /// The highest index of an uncommitted entry. Its segment stays until the log is purged beyond it.
+    pub(super) highest_uncommitted: Index,
     pub(super) situations: &'a mut Situations,
 }
 
@@ -196,6 +198,7 @@ impl Member {
 
     pub(super) fn append_uncommitted(&mut self, count: u64, context: &mut Context<'_>) -> Result<(), Stop> {
         let first = context.promises.log.last().index.next();
+        context.highest_uncommitted = context.highest_uncommitted.max(Index(first.0 + count - 1));
         let entries = (first.0..first.0 + count).map(|index| uncommitted_entry(Index(index))).collect();
         self.write_log(Write { entries, ..Write::default() }, context)
     }

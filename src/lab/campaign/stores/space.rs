@@ -2,6 +2,7 @@
 
 use std::io;
 
+use super::history::last_committed;
 use super::member::{Context, Member};
 use super::{Property, Stop};
 use crate::lab::bench::scratch::disk_bytes;
@@ -75,7 +76,9 @@ impl Member {
         if let Some(mut copying) = self.copying.take() {
             copying.discard_copy()?;
         }
-        self.append(1, context)?;
+        let missing =
+            context.highest_uncommitted.0.saturating_sub(last_committed(&context.promises.log).index.0);
+        self.append(missing + 1, context)?;
         self.apply(u64::MAX, context)?;
         self.sweep(usize::MAX)?;
         self.snapshot(0, context)?;

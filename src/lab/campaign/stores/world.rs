@@ -13,7 +13,7 @@ use super::{Property, Situations, Stop};
 use crate::core::checkpoint::is_checkpoint;
 use crate::core::kv::View;
 use crate::core::machine::Level;
-use crate::core::raft::{Configuration, Durable, NodeId};
+use crate::core::raft::{Configuration, Durable, Index, NodeId};
 use crate::core::random::Random;
 use crate::server::node::storage::backup;
 use crate::server::node::storage::bootstrap::{self, BEFORE, NewMember};
@@ -85,7 +85,8 @@ impl<'a> World<'a> {
         Wal::create(&disk, 1, &log, sizes.segment_bytes)?;
         member_file::create(&disk, &Record::new(Identity { cluster: 1, member: ID }, 1), Level::FIRST)?;
         let promises = Promises { cluster: 1, generation: 0, log, unacknowledged: None, recovery: None };
-        let context = Context { sizes, history: History::new(sizes.history_seed), promises, situations };
+        let history = History::new(sizes.history_seed);
+        let context = Context { sizes, history, promises, highest_uncommitted: Index::ZERO, situations };
         let engine = sizes.first_engine;
         Ok(World {
             member: None,
