@@ -22,7 +22,9 @@ use crate::server::node::member::{self, Identity, Record};
 use crate::server::node::membership::admission::saved_positions;
 use crate::server::node::storage::bootstrap::is_unused;
 use crate::server::node::storage::contents::{Contents, contents};
-use crate::server::node::storage::corruption::{Corruption, Kind, REPLACE, system_remedy};
+use crate::server::node::storage::corruption::{
+    Corruption, DEVICE_FAILED, Kind, REPLACE, mentions, system_remedy,
+};
 use crate::server::node::storage::wal::{OpenError, SEGMENT_BYTES, Summary};
 
 /// How far a file's modification time may be in the future. A file server has its own clock.
@@ -233,13 +235,14 @@ fn corrupt_file(place: &str, corruption: Corruption) -> Finding {
 
 /// The finding for a file that cannot be read.
 fn unreadable_file(place: &str, error: &io::Error) -> Finding {
-    let reason = format!("cannot read a file: {error}");
+    let reason = error.to_string();
     let Some(remedy) = system_remedy(&reason) else {
         let remedy = "Check the disk, and the owner and permissions of the files";
         return Finding::new(place, Problem::DamagedBytes, reason, remedy);
     };
+    let problem = if mentions(&reason, DEVICE_FAILED) { Problem::DamagedBytes } else { Problem::NoAccess };
     // The error's text may contain the remedy, which would then be printed twice.
-    Finding::new(place, Problem::NoAccess, reason.replace(&format!(". {remedy}"), ""), remedy)
+    Finding::new(place, problem, reason.replace(&format!(". {remedy}"), ""), remedy)
 }
 
 /// The finding for a directory without a log. Only a member file shows that it once had one.

@@ -15,6 +15,7 @@ use crate::core::shard::ChangeError;
 use crate::server::client::UserFileError;
 use crate::server::node::server::ServerError;
 use crate::server::node::shards::GroupError;
+use crate::server::node::storage::corruption::device_remedy;
 use crate::server::node::storage::disk::access_remedy;
 use crate::server::node::transport::rpc::JoinError;
 use crate::server::threads::Panic;
@@ -114,7 +115,7 @@ pub(crate) enum ServeError {
     Listen { address: String, source: io::Error },
     #[error("cannot listen on {address} over UDP: {source}")]
     ListenUdp { address: String, source: io::Error },
-    #[error("{}: {source}{}", directory.display(), access_remedy(source))]
+    #[error("{}: {source}{}{}", directory.display(), access_remedy(source), device_remedy(source))]
     Open { directory: PathBuf, source: io::Error },
     #[error("{} is not a dkv data directory (it contains {file:?}): set --data-dir to an empty or new \
              directory", directory.display())]
@@ -153,9 +154,9 @@ pub(crate) enum ServeError {
         "--snapshot-format etcd needs one order of all writes, which a sharded cluster does not have: set it to dkv"
     )]
     ShardedEtcdSnapshots,
-    #[error("stopping: {0}")]
+    #[error("stopping: {}{}", .0, device_remedy(.0))]
     Stopped(ServerError),
-    #[error("stopping: {0}")]
+    #[error("stopping: {}{}", .0, device_remedy(.0))]
     GroupStopped(GroupError),
     #[error("stopping: {0}")]
     Panicked(#[from] Panic),

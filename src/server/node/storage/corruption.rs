@@ -28,9 +28,33 @@ pub(crate) fn mentions(message: &str, errors: &[Errno]) -> bool {
 /// The errors of a full disk.
 pub(crate) const NO_SPACE: &[Errno] = &[Errno::ENOSPC, Errno::EDQUOT];
 
-/// The remedy if a message reports a lack of resources or rights, which says nothing about the content of a file.
+/// The errors of a device that has failed, and of a file system that has stopped or found itself inconsistent.
+pub(crate) const DEVICE_FAILED: &[Errno] = &[
+    Errno::EIO,
+    Errno::EBADMSG,
+    #[cfg(target_os = "linux")]
+    Errno::EUCLEAN,
+    #[cfg(target_os = "linux")]
+    Errno::ENODATA,
+    #[cfg(target_os = "linux")]
+    Errno::ENOLINK,
+];
+
+/// The remedy for those. The data is usually intact after a check of the file system.
+pub(crate) const CHECK_DEVICE: &str = "Keep the data directory. Look for the cause in the kernel's log, unmount and \
+     check the file system, and start the member again. Replace the member only if the error remains";
+
+/// The remedy to append to an error of the device. It is empty for other errors, and for those that have it.
+pub(crate) fn device_remedy(error: &impl fmt::Display) -> String {
+    let message = error.to_string();
+    let is_lacking = mentions(&message, DEVICE_FAILED) && !message.contains(CHECK_DEVICE);
+    if is_lacking { format!(". {CHECK_DEVICE}") } else { String::new() }
+}
+
+/// The remedy if a message reports a lack of resources or rights, or a failed device. None of them says anything about
+/// the content of a file.
 pub(crate) fn system_remedy(message: &str) -> Option<&'static str> {
-    let remedies: [(&[Errno], _); 7] = [
+    let remedies: [(&[Errno], _); 8] = [
         (
             &[Errno::EMFILE, Errno::ENFILE],
             "Keep the data directory, and raise the open-file limit (ulimit -n)",
@@ -43,7 +67,12 @@ pub(crate) fn system_remedy(message: &str) -> Option<&'static str> {
             &[Errno::EACCES, Errno::EPERM],
             "Keep the data directory, and check the owner and permissions of its files",
         ),
-        (&[Errno::EROFS], "Keep the data directory, and mount its file system for writing"),
+        (
+            &[Errno::EROFS],
+            "Keep the data directory, and mount its file system for writing. If the kernel has made it \
+             read-only after an error, check it first",
+        ),
+        (DEVICE_FAILED, CHECK_DEVICE),
     ];
     remedies.into_iter().find(|(errors, _)| mentions(message, errors)).map(|(_, remedy)| remedy)
 }

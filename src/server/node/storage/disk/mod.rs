@@ -7,6 +7,7 @@
 //! Left out: read-ahead and memory mapping.
 
 pub(crate) mod any;
+mod naming;
 pub mod simulated;
 pub(crate) mod tracking;
 
@@ -17,6 +18,7 @@ use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use self::naming::{failed, failed_on};
 pub use self::tracking::Tracker;
 use super::engine::EngineKind;
 use super::layout::{LOCK, MEMBER, store_of};
@@ -212,8 +214,8 @@ pub(crate) fn explain_overwrite(error: io::Error) -> io::Error {
         return error;
     }
     let message = format!(
-        "{error}: the file system is full and cannot overwrite a preallocated file, as happens on copy-on-write file \
-         systems such as btrfs and ZFS. Free some space and restart the member. {COPY_ON_WRITE_REMEDY}"
+        "{error}: there is no space to overwrite a preallocated file, as happens on a thin volume, and on copy-on-write \
+         file systems such as btrfs and ZFS. Free some space and restart the member. {COPY_ON_WRITE_REMEDY}"
     );
     io::Error::new(error.kind(), message)
 }
@@ -259,11 +261,28 @@ pub(crate) fn sync_parent(path: &Path) -> io::Result<()> {
         Some(parent) if !parent.as_os_str().is_empty() => parent,
         _ => Path::new("."),
     };
-    match fs::File::open(parent) {
+    match sync_directory(parent) {
         // A user may be allowed to create entries in a directory without being allowed to open it.
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
-        parent => parent?.sync_all(),
+        synced => synced,
     }
+}
+
+fn sync_directory(path: &Path) -> io::Result<()> {
+    let synced = fs::File::open(path).and_then(|directory| directory.sync_all());
+    synced.map_err(failed("sync", path))
+}
+
+/// Syncs a file, or a directory with all that is below it. It skips what it cannot open, whose reader reports that.
+pub(crate) fn sync_tree(path: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(path).into_iter().flatten().flatten() {
+        // Opening a pipe would block, and a link may lead anywhere.
+        if entry.file_type().is_ok_and(|kind| kind.is_dir() || kind.is_file()) {
+            sync_tree(&entry.path())?;
+        }
+    }
+    let Ok(file) = fs::File::open(path) else { return Ok(()) };
+    file.sync_all().map_err(failed("sync", path))
 }
 
 /// `path` and its ancestors, as far as they do not exist. The innermost comes first.
@@ -314,6 +333,11 @@ impl Directory {
         refuse_etcd(path)?;
         let missing = missing_directories(path);
         DirBuilder::new().recursive(true).mode(OWNER_ONLY_DIRECTORY).create(path)?;
+        if missing.is_empty() {
+            // Whoever created the directory may not have synced its name. The parent of a mount point may refuse any
+            // sync, and then holds nothing new.
+            drop(sync_directory(&path.join("..")));
+        }
         missing.into_iter().try_for_each(sync_parent)?;
         let mut options = OpenOptions::new();
         options.create(true).truncate(false).write(true).mode(OWNER_ONLY_FILE);
@@ -341,7 +365,8 @@ impl Directory {
     }
 
     fn track(&self, name: &str) -> io::Result<()> {
-        self.tracker.as_ref().map_or(Ok(()), |tracker| tracker.track(name))
+        let Some(tracker) = &self.tracker else { return Ok(()) };
+        tracker.track(name).map_err(|error| failed("open", &self.path.join(name))(error))
     }
 
     /// Durably creates a subdirectory, or accepts an empty one.
@@ -373,9 +398,10 @@ impl Disk for Directory {
 
     fn names(&self) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
-        for entry in fs::read_dir(&self.path)? {
+        for entry in fs::read_dir(&self.path).map_err(failed("list", &self.path))? {
+            let entry = entry.map_err(failed("list", &self.path))?;
             // dkv's names are ASCII, so a name that is not UTF-8 is not one of them.
-            if let Ok(name) = entry?.file_name().into_string() {
+            if let Ok(name) = entry.file_name().into_string() {
                 names.push(name);
             }
         }
@@ -384,7 +410,9 @@ impl Disk for Directory {
     }
 
     fn open(&self, name: &str) -> io::Result<fs::File> {
-        let file = OpenOptions::new().read(true).write(self.tracker.is_some()).open(self.path.join(name))?;
+        let path = self.path.join(name);
+        let opened = OpenOptions::new().read(true).write(self.tracker.is_some()).open(&path);
+        let file = opened.map_err(failed("open", &path))?;
         self.track(name)?;
         Ok(file)
     }
@@ -392,26 +420,29 @@ impl Disk for Directory {
     fn create(&self, name: &str) -> io::Result<fs::File> {
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).truncate(true).mode(OWNER_ONLY_FILE);
-        options.open(self.path_to_change(name)?)
+        let path = self.path_to_change(name)?;
+        options.open(&path).map_err(failed("create", &path))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         let target = self.path_to_change(to)?;
-        fs::rename(self.path_to_change(from)?, &target)?;
+        let source = self.path_to_change(from)?;
+        fs::rename(&source, &target).map_err(failed("rename", &source))?;
         // `sync_names` does not cover subdirectories.
         if to.contains('/') { sync_parent(&target) } else { self.track(to) }
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
         let path = self.path_to_change(name)?;
-        match store_of(name) {
-            Some((_, EngineKind::Fjall)) => fs::remove_dir_all(path),
-            _ => fs::remove_file(path),
-        }
+        let removed = match store_of(name) {
+            Some((_, EngineKind::Fjall)) => fs::remove_dir_all(&path),
+            _ => fs::remove_file(&path),
+        };
+        removed.map_err(failed("remove", &path))
     }
 
     fn sync_names(&self) -> io::Result<()> {
-        fs::File::open(&self.path)?.sync_all()
+        sync_directory(&self.path)
     }
 
     fn tracker(&self) -> Option<Arc<Tracker>> {
@@ -433,27 +464,27 @@ impl Disk for Directory {
 
 impl DiskFile for fs::File {
     fn length_bytes(&self) -> io::Result<u64> {
-        self.metadata().map(|metadata| metadata.len())
+        Ok(self.metadata().map_err(failed_on("read", self))?.len())
     }
 
     fn read_at(&self, offset: u64, bytes: &mut [u8]) -> io::Result<()> {
-        self.read_exact_at(bytes, offset)
+        self.read_exact_at(bytes, offset).map_err(failed_on("read", self))
     }
 
     fn write_at(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        self.write_all_at(bytes, offset)
+        self.write_all_at(bytes, offset).map_err(failed_on("write", self))
     }
 
     fn sync(&mut self) -> io::Result<()> {
-        self.sync_data()
+        self.sync_data().map_err(failed_on("sync", self))
     }
 
     fn set_length(&mut self, length_bytes: u64) -> io::Result<()> {
-        self.set_len(length_bytes)
+        self.set_len(length_bytes).map_err(failed_on("resize", self))
     }
 
     fn allocated_bytes(&self) -> io::Result<u64> {
-        self.metadata().map(|metadata| metadata.blocks() * 512)
+        Ok(self.metadata().map_err(failed_on("read", self))?.blocks() * 512)
     }
 
     fn as_local(&self) -> Option<&fs::File> {

@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use crate::core::raft::EntryId;
-use crate::server::node::storage::corruption::system_remedy;
+use crate::server::node::storage::corruption::{CHECK_DEVICE, system_remedy};
 use crate::server::node::storage::layout::{
     LOCK, MEMBER, segment_name, segment_number, snapshot_end, snapshot_name,
 };
@@ -97,9 +97,13 @@ impl From<io::Error> for Change {
 
 impl Change {
     fn of(self, path: &Path) -> io::Error {
-        let remedy = system_remedy(&self.to_string()).unwrap_or(
-            "Put it back unchanged, or start this member with --replace and an empty data directory",
-        );
+        let remedy = match &self {
+            // Nothing shows that the files have changed, so the remedy must not discard them.
+            Change::Inaccessible(error) => system_remedy(&error.to_string()).unwrap_or(CHECK_DEVICE),
+            Change::Gone | Change::Replaced | Change::Overwritten => {
+                "Put it back unchanged, or start this member with --replace and an empty data directory"
+            }
+        };
         io::Error::other(format!(
             "{} {self} while it was in use, so new writes would not survive a restart. {remedy}",
             path.display()
@@ -258,9 +262,23 @@ impl Tracker {
 
 #[cfg(test)]
 mod tests {
-    use std::{env, fs, process};
+    use std::{env, process};
 
+    use nix::errno::Errno;
+
+    use super::*;
     use crate::server::node::storage::disk::Directory;
+
+    #[test]
+    fn a_file_system_that_has_stopped_is_no_reason_to_empty_the_directory() {
+        for errno in [Errno::EIO, Errno::EROFS, Errno::ESTALE] {
+            let message = Change::from(io::Error::from(errno)).of(Path::new("data/member")).to_string();
+            assert!(
+                message.contains("Keep the data directory") && !message.contains("--replace"),
+                "{message}"
+            );
+        }
+    }
 
     #[test]
     fn a_dropped_directory_is_unlocked_although_a_forked_child_has_its_descriptor() {

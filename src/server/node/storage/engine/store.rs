@@ -6,7 +6,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
-use std::{io, thread};
+use std::{fmt, io, thread};
 
 use super::layer::split;
 use super::monitor::Monitor;
@@ -97,6 +97,13 @@ pub(super) fn decode_row(key: &[u8], value: &[u8], has_bytes: bool) -> io::Resul
     Ok(IndexRow { words, value: Value::Inline(Bytes::from(bytes)) })
 }
 
+/// The message of a failed operation on a store. An error of the disk has named the operation and the file already.
+pub(super) fn in_store(operation: &str, name: &str, error: &impl fmt::Display) -> String {
+    let message = error.to_string();
+    let is_named = message.starts_with("cannot ") && message.contains(name);
+    if is_named { message } else { format!("cannot {operation} {name}: {message}") }
+}
+
 /// The name and the role of a store, which its tree needs too.
 #[derive(Debug)]
 pub(super) struct Role {
@@ -139,7 +146,7 @@ impl Role {
     /// Notes a read that failed, which stops the member if this is its store.
     pub(super) fn unreadable(&self, error: io::Error) -> EngineError {
         let remedy = system_remedy(&error.to_string()).unwrap_or(REMEDY);
-        let reason = format!("cannot read {}: {error}. {remedy}", self.name);
+        let reason = format!("{}. {remedy}", in_store("read", &self.name, &error));
         self.failure.get_or_init(|| reason.clone());
         EngineError { reason }
     }
@@ -163,8 +170,7 @@ impl Store {
         if self.role.is_live() {
             self.role.monitor.is_full.store(false, Ordering::Relaxed);
         }
-        written
-            .map_err(|error| io::Error::new(error.kind(), format!("cannot write {}: {error}", self.name())))
+        written.map_err(|error| io::Error::new(error.kind(), in_store("write", self.name(), &error)))
     }
 }
 

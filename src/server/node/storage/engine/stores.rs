@@ -12,7 +12,7 @@ use super::lsm::Lsm;
 use super::monitor::Monitor;
 use super::options::{EngineKind, Options};
 use super::reclaimer::Reclaimer;
-use super::store::{Role, Store, Tree};
+use super::store::{Role, Store, Tree, in_store};
 use crate::server::node::storage::disk::any::{AnyDisk, AnyFile};
 use crate::server::node::storage::disk::{Disk, create_directory_for_owner};
 use crate::server::node::storage::layout::{store_name, store_of};
@@ -51,7 +51,7 @@ impl Stores {
         self.create_named(&name).map_err(|error| {
             // The store has no head, so a start would remove it too.
             drop(self.disk.remove(&name));
-            io::Error::new(error.kind(), format!("cannot create {name}: {error}"))
+            io::Error::new(error.kind(), in_store("create", &name, &error))
         })
     }
 

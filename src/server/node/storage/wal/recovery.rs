@@ -32,7 +32,7 @@ impl fmt::Display for OpenError {
         match self {
             OpenError::Missing => write!(f, "no write-ahead log found"),
             OpenError::Damaged(damage) => damage.fmt(f),
-            OpenError::Disk(error) => write!(f, "cannot read a file: {error}"),
+            OpenError::Disk(error) => error.fmt(f),
         }
     }
 }
