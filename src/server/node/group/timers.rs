@@ -32,7 +32,7 @@ impl TimerFile {
     pub(super) fn open<D: Disk<File: Send> + Send + Sync + 'static>(disk: &Arc<D>, log: u64) -> TimerFile {
         let disk = AnyDisk::new(Arc::clone(disk));
         let (updates, received) = queue(1);
-        let found = TwoSlotFile::open(&disk, FILE).ok().flatten();
+        let found = TwoSlotFile::open_if_usable(&disk, FILE);
         let saved = found.and_then(|(_, content)| decode(&content, log).ok()).unwrap_or_default();
         TimerFile { log, saved, updates, unstarted: Some((disk, received)) }
     }
@@ -60,7 +60,7 @@ impl TimerFile {
 
 /// Writes each update until the event loop is gone. It creates the file if there is none that it can open.
 fn write_all(disk: &AnyDisk, mut updates: Receiver<Vec<u8>>) {
-    let mut file = TwoSlotFile::open(disk, FILE).ok().flatten().map(|(file, _)| file);
+    let mut file = TwoSlotFile::open_if_usable(disk, FILE).map(|(file, _)| file);
     let mut batch = Vec::new();
     while block_on(updates.take(&mut batch)).is_ok() {
         for content in batch.drain(..) {

@@ -97,7 +97,9 @@ pub(crate) async fn ask<T>(
 
 /// The positions that peers have acknowledged to the member of this directory, as far as they were saved.
 pub fn saved_positions(disk: &impl Disk) -> BTreeMap<NodeId, LogPosition> {
-    let Ok(Some((_, content))) = TwoSlotFile::open(disk, POSITIONS_FILE) else { return BTreeMap::new() };
+    let Some((_, content)) = TwoSlotFile::open_if_usable(disk, POSITIONS_FILE) else {
+        return BTreeMap::new();
+    };
     decode_positions(&content)
 }
 
@@ -142,10 +144,9 @@ impl<F: DiskFile> AdmissionFiles<F> {
             Some(found) => found,
             None => member_file::create(disk, &Record::new(identity, random()?), Level::FIRST)?,
         };
-        let (positions_file, saved_positions) = match TwoSlotFile::open(disk, POSITIONS_FILE) {
-            Ok(Some((file, content))) => (Some(file), decode_positions(&content)),
-            // The file is not synced, so a crash may have destroyed both slots.
-            Ok(None) | Err(_) => match TwoSlotFile::create(disk, POSITIONS_FILE, MAGIC) {
+        let (positions_file, saved_positions) = match TwoSlotFile::open_if_usable(disk, POSITIONS_FILE) {
+            Some((file, content)) => (Some(file), decode_positions(&content)),
+            None => match TwoSlotFile::create(disk, POSITIONS_FILE, MAGIC) {
                 Ok(file) => (Some(file), BTreeMap::new()),
                 Err(error) if disk::is_full(&error) => (None, BTreeMap::new()),
                 Err(error) => return Err(error),

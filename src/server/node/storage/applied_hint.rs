@@ -32,8 +32,7 @@ impl<F: DiskFile> AppliedHint<F> {
     /// # Errors
     /// The disk failed. On a full disk the member runs without a hint.
     pub(crate) fn open(disk: &impl Disk<File = F>, log: u64) -> io::Result<(AppliedHint<F>, EntryId)> {
-        // The file is not synced, so a crash may have corrupted both slots. It is then replaced as if it were missing.
-        if let Ok(Some((file, content))) = TwoSlotFile::open(disk, FILE) {
+        if let Some((file, content)) = TwoSlotFile::open_if_usable(disk, FILE) {
             return Ok((AppliedHint { file: Some(file), log }, of(&content, log)));
         }
         let file = match TwoSlotFile::create(disk, FILE, &to_bytes(log, EntryId::ZERO)) {
@@ -59,10 +58,7 @@ pub struct Found(Option<Vec<u8>>);
 impl Found {
     /// Reads the hint. Beside a running member, read it before the log, because the member writes the log first.
     pub fn read(disk: &impl Disk) -> Found {
-        match TwoSlotFile::open(disk, FILE) {
-            Ok(Some((_, content))) => Found(Some(content)),
-            Ok(None) | Err(_) => Found(None),
-        }
+        Found(TwoSlotFile::open_if_usable(disk, FILE).map(|(_, content)| content))
     }
 
     /// The hint for the log with this id. Zero if there is none, or if it belongs to another log.

@@ -74,7 +74,7 @@ impl Record {
     /// # Errors
     /// The file is corrupt or cannot be read.
     pub fn read(disk: &impl Disk) -> io::Result<Option<Record>> {
-        Ok(open(disk)?.map(|found| found.record))
+        Ok(read(disk)?.map(|found| found.record))
     }
 
     /// Whether one of the two slots is corrupt, so that the file may lack its latest change.
@@ -109,8 +109,14 @@ pub(crate) fn create<D: Disk>(disk: &D, record: &Record, level: Level) -> io::Re
     })
 }
 
-/// Opens the file for writing, if it exists.
+/// Opens the file for writing, if it exists. Its record is durable then.
 pub(crate) fn open<D: Disk>(disk: &D) -> io::Result<Option<Found<D::File>>> {
+    let Some(mut found) = read(disk)? else { return Ok(None) };
+    found.file.make_durable(&found.record.to_bytes(found.level))?;
+    Ok(Some(found))
+}
+
+fn read<D: Disk>(disk: &D) -> io::Result<Option<Found<D::File>>> {
     let Some((file, content)) = TwoSlotFile::open(disk, FILE)? else { return Ok(None) };
     let level = level_of(&content);
     // Each level has its own version, so only a version that belongs to no known level is unsupported.
@@ -157,4 +163,27 @@ impl Identity {
 /// The cluster id of a data group.
 pub(crate) fn group_cluster(meta: u64, group: GroupId) -> u64 {
     meta ^ u64::from(group.0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::core::random::Random;
+    use crate::server::node::storage::disk::simulated::{Fault, SimulatedDisk};
+
+    /// The next update overwrites the other slot, which has the only durable record until then.
+    #[test]
+    fn a_record_that_a_start_has_read_survives_although_its_sync_had_failed() {
+        let disk = SimulatedDisk::new();
+        let mut record = Record::new(Identity { cluster: 1, member: NodeId(1) }, 1);
+        let mut file = create(&disk, &record, Level::FIRST).expect("the disk works").file;
+        record.start.generation = 1;
+        disk.fail_at(disk.operations() + 2, Fault::Broken);
+        file.set(&record.to_bytes(Level::FIRST)).expect_err("the sync fails");
+
+        let found = open(&disk).expect("the disk works").expect("the file exists");
+        assert_eq!(found.record, record, "the cache has the record");
+        disk.crash(&mut Random::new(0));
+        assert_eq!(Record::read(&disk).expect("the disk works"), Some(record));
+    }
 }

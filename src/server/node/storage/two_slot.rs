@@ -69,6 +69,33 @@ impl<F: DiskFile> TwoSlotFile<F> {
         Ok(Some((TwoSlotFile { file, sequence, used_bytes }, content.to_vec())))
     }
 
+    /// As [`open`](TwoSlotFile::open), for a file that is never synced and that a member can do without. One that cannot
+    /// be used counts as missing.
+    pub(crate) fn open_if_usable(
+        disk: &impl Disk<File = F>,
+        name: &str,
+    ) -> Option<(TwoSlotFile<F>, Vec<u8>)> {
+        match TwoSlotFile::open(disk, name) {
+            Ok(found) => found,
+            // A power failure may corrupt both slots.
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => None,
+            Err(error) => {
+                tracing::warn!("going on without the file {name}: {error}");
+                None
+            }
+        }
+    }
+
+    /// Makes the content that [`open`](TwoSlotFile::open) has returned durable, before the other slot is overwritten.
+    ///
+    /// # Errors
+    /// The disk failed.
+    pub(crate) fn make_durable(&mut self, content: &[u8]) -> io::Result<()> {
+        // A sync alone would skip the pages of an earlier sync that failed, which Linux keeps and marks as clean.
+        self.write_slot(self.sequence, content)?;
+        self.file.sync().map_err(explain_overwrite)
+    }
+
     /// Changes the content, durably.
     ///
     /// # Errors
@@ -90,7 +117,10 @@ impl<F: DiskFile> TwoSlotFile<F> {
                 "too many members: the record does not fit in its 4096-byte slot",
             ));
         }
-        let sequence = self.sequence + 1;
+        self.write_slot(self.sequence + 1, content)
+    }
+
+    fn write_slot(&mut self, sequence: u64, content: &[u8]) -> io::Result<()> {
         self.used_bytes = self.used_bytes.max(HEADER_BYTES + content.len());
         let mut slot = Vec::with_capacity(self.used_bytes);
         slot.put_u64(sequence);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::options::{EngineKind, Options};
 use super::shared::SharedEngine;
-use super::store::REMEDY;
+use super::store::{REMEDY, in_store};
 use super::stored::StoredEngine;
 use super::stores::Stores;
 use crate::core::checkpoint::{Shipped, is_checkpoint};
@@ -15,10 +15,12 @@ use crate::core::raft::{Bytes, Durable, Index, SnapshotMeta};
 use crate::core::storage::store::{self, Engine, Header, Listed, Opened, Problem, Refusal, Search};
 use crate::server::node::error::ServerError;
 use crate::server::node::storage::backup;
-use crate::server::node::storage::corruption::{GO_ON_WITHOUT, system_remedy};
+use crate::server::node::storage::corruption::{DEVICE_FAILED, GO_ON_WITHOUT, mentions, system_remedy};
 use crate::server::node::storage::disk::any::AnyDisk;
-use crate::server::node::storage::disk::{Directory, Disk, is_full};
-use crate::server::node::storage::layout::{UNFINISHED_NAMES, image_end, image_name, snapshot_end, store_of};
+use crate::server::node::storage::disk::{Directory, Disk, DiskFile, is_full, sync_tree};
+use crate::server::node::storage::layout::{
+    UNFINISHED_NAMES, image_end, image_name, is_snapshot, snapshot_end, store_of,
+};
 use crate::server::node::storage::snapshots::Snapshots;
 
 /// The name of a store or an image.
@@ -64,6 +66,10 @@ impl Files<'_> {
 
     /// The remedy for a store that cannot be opened, if the cause lies outside its files.
     fn outside_remedy(&self, kind: io::ErrorKind, problem: &str) -> Option<&'static str> {
+        // A store on a bad sector never opens again, so a snapshot or another store may take its place.
+        if mentions(problem, DEVICE_FAILED) {
+            return None;
+        }
         if let Some(remedy) = system_remedy(problem) {
             return Some(remedy);
         }
@@ -99,7 +105,7 @@ impl store::Stores for Files<'_> {
             Ok(None) => return Opened::Incomplete,
             Err(error) => error,
         };
-        let problem = format!("cannot open {}: {}", name.0, cause(&error));
+        let problem = in_store("open", &name.0, &cause(&error));
         // A damaged store may be replaced and removed, so an error with another cause must not count as damage.
         match self.outside_remedy(error.kind(), &problem) {
             Some(remedy) => {
@@ -192,8 +198,9 @@ fn describe(problems: &[Problem<Name, ServerError>]) -> String {
 /// The error if a checkpoint has no store.
 fn missing(problems: &[Problem<Name, ServerError>], checkpoint: &SnapshotMeta) -> io::Error {
     let cause = if problems.is_empty() { "the store is missing".to_owned() } else { describe(problems) };
+    let remedy = system_remedy(&cause).unwrap_or(REMEDY);
     let reason = format!(
-        "{cause}. The log cannot rebuild it, because it starts after entry {}. Nothing was changed. {REMEDY}",
+        "{cause}. The log cannot rebuild it, because it starts after entry {}. Nothing was changed. {remedy}",
         checkpoint.last
     );
     io::Error::new(io::ErrorKind::InvalidData, reason)
@@ -232,6 +239,7 @@ pub(crate) fn open(
 ) -> Result<StoredEngine, ServerError> {
     // The member may have stopped on a full disk, so this comes before anything needs space.
     remove_unfinished(&stores.disk)?;
+    sync_state(&stores.disk)?;
     let engine = if stores.options.is_on_disk() { Engine::OnDisk } else { Engine::InMemory(quota_bytes) };
     store::open(&mut Files(stores), log, engine).map_err(|refusal| match refusal {
         Refusal::Failed(error) => error,
@@ -259,6 +267,20 @@ fn remove_unfinished(disk: &AnyDisk) -> io::Result<()> {
     for name in disk.names()?.into_iter().filter(|name| UNFINISHED_NAMES.contains(&name.as_str())) {
         if let Err(error) = disk.remove(&name) {
             tracing::warn!("cannot remove the unfinished file {name}: {error}");
+        }
+    }
+    Ok(())
+}
+
+/// Syncs every snapshot, image and store. A killed process, or a fresh copy of the directory, leaves some only in the
+/// page cache, and the member is about to rely on one and remove the others.
+fn sync_state(disk: &AnyDisk) -> io::Result<()> {
+    for name in disk.names()? {
+        match (store_of(&name), disk.path()) {
+            (Some((_, EngineKind::Fjall)), Some(path)) => sync_tree(&path.join(name))?,
+            (None, _) if !is_snapshot(&name) && image_end(&name).is_none() => {}
+            // The search reports a file that cannot be opened, with its remedy.
+            _ => disk.open(&name).map_or(Ok(()), |mut file| file.sync())?,
         }
     }
     Ok(())

@@ -138,8 +138,11 @@ impl<D: Disk> Wal<D> {
         for name in self.disk.names()? {
             let Some((number, lowest)) = archive_of(&name) else { continue };
             // Recovery needs no archived segment, so one that cannot be read must not fail the start.
-            let size_bytes = self.archived_bytes(&name, number).ok();
-            files.push((File { number, lowest, is_archived: true }, size_bytes));
+            let size_bytes = self.archived_bytes(&name, number);
+            if let Err(error) = &size_bytes {
+                tracing::warn!("removing {name} and the archived segments before it: {error}");
+            }
+            files.push((File { number, lowest, is_archived: true }, size_bytes.ok()));
         }
         let (catalog, useless) = Catalog::open(self.segments.front().expect("a log has a segment"), files);
         for file in useless {

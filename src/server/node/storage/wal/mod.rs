@@ -29,8 +29,9 @@
 //! # Errors
 //!
 //! After a failed write or sync the content of the disk is unknown, and a later success would prove nothing. The log
-//! then accepts no writes until [`Wal::open`] has read it again. A disk without space for a new segment is different:
-//! nothing has been written, and the batch can be retried.
+//! then accepts no writes until [`Wal::open`] has read it again. That may read a batch which only the page cache has, so
+//! it writes the last batch once more. A disk without space for a new segment is different: nothing has been written,
+//! and the batch can be retried.
 //!
 //! Left out: reading entries that are not purged from an open log (a node keeps them in memory), compression and
 //! encryption.
@@ -49,7 +50,7 @@ use std::time::{Duration, Instant};
 pub(crate) use self::archive::Archive;
 pub use self::recovery::{Batch, OpenError, Summary, cut_torn, inspect};
 pub(super) use self::segment::MAGIC as SEGMENT_MAGIC;
-use self::segment::{ALIGNMENT, FRAME_HEADER_BYTES, Header, frame_bytes, seal};
+use self::segment::{ALIGNMENT, FRAME_HEADER_BYTES, Header, frame_at, frame_bytes, seal};
 use crate::core::codec::{Wire, Writer};
 use crate::core::raft::{Bytes, Durable, EntryId, HardState, SnapshotMeta, Write};
 use crate::core::storage::archive::Segment;
@@ -186,17 +187,22 @@ impl<D: Disk> Wal<D> {
         })
     }
 
-    /// Opens a log, and returns its content: every acknowledged batch, and perhaps the one batch after them.
+    /// Opens a log, and returns its content: every acknowledged batch, and perhaps the one batch after them. All of it
+    /// is durable then.
     ///
     /// # Errors
     /// There is no log, it is damaged, or the disk failed. Nothing was changed.
     pub fn open(disk: D, segment_bytes: usize) -> Result<(Wal<D>, Durable<Bytes>), OpenError> {
-        let (summary, durable) = recovery::read(&disk, |_| ())?;
+        let mut last_offset = None;
+        let (summary, durable) = recovery::read(&disk, |batch| {
+            if batch.begins_segment {
+                last_offset = None;
+            } else if !batch.writes.is_empty() {
+                last_offset = Some(batch.offset_bytes);
+            }
+        })?;
+        let file = make_durable(&disk, &summary, last_offset)?;
         let Summary { log: id, end_bytes, next_batch, segments, .. } = summary;
-        let last = segments.back().expect("a log has a segment");
-        let mut file = disk.open(&segment_name(last.number))?;
-        // A killed process may have left its last batch only in the page cache. The caller will take it for durable.
-        file.sync()?;
         let capacity = usize::try_from(file.length_bytes()?).unwrap_or(usize::MAX);
         let wal = Wal {
             disk,
@@ -379,6 +385,36 @@ impl<D: Disk> Wal<D> {
     }
 }
 
+/// Makes all that was read of a log durable, and returns its last segment. `last_offset` is that of the last batch with
+/// writes in that segment.
+fn make_durable<D: Disk>(disk: &D, summary: &Summary, last_offset: Option<usize>) -> io::Result<D::File> {
+    // The directory may be a fresh copy, which exists only in the page cache.
+    for older in summary.segments.iter().rev().skip(1) {
+        disk.open(&segment_name(older.number))?.sync()?;
+    }
+    let mut file = disk.open(&summary.last_file())?;
+    // After a failed sync, Linux keeps the batch readable and marks its pages as clean. Only a write makes a later sync
+    // store them. A batch begins when the previous one is durable, so no earlier batch can be in that state.
+    if let Some(offset) = last_offset {
+        let mut frame = vec![0; summary.end_bytes - offset];
+        file.read_at(offset as u64, &mut frame)?;
+        let number = summary.segments.back().expect("a log has a segment").number;
+        let header = Header { log: summary.log, number, first_batch: summary.next_batch - 1 };
+        // The kernel may have evicted such pages since they were first read.
+        if frame_at(&frame, 0, header).is_none() {
+            let name = summary.last_file();
+            return Err(io::Error::other(format!(
+                "the last batch of {name} changed while it was read. Start again"
+            )));
+        }
+        file.write_at(offset as u64, &frame).map_err(explain_overwrite)?;
+    }
+    file.sync().map_err(explain_overwrite)?;
+    // The previous process may have ended between a rename and its sync.
+    disk.sync_names()?;
+    Ok(file)
+}
+
 /// Creates a segment whose first batch holds `base`, with space for a second batch of `needed_bytes`.
 fn create_segment<D: Disk>(
     disk: &D,
@@ -401,7 +437,9 @@ fn create_segment<D: Disk>(
     file.write_at(0, &start)?;
     file.sync()?;
     disk.rename(NEXT, &segment_name(header.number))?;
-    disk.sync_names()?;
+    // The segment is part of the log now. So even a lack of space must not have the kind that lets the log go on with
+    // the previous segment.
+    disk.sync_names().map_err(|error| if is_full(&error) { io::Error::other(error) } else { error })?;
     Ok(NewSegment { file, capacity, offset: start.len() })
 }
 

@@ -372,3 +372,63 @@ fn a_failed_overwrite_names_its_cause_at_every_later_write() {
     let error = wal.append(&[Write::default()]).expect_err("the log has failed").to_string();
     assert!(error.contains("copy-on-write") && error.contains("Free some space"), "{error}");
 }
+
+/// Linux keeps what a failed sync has not stored, and a restart without a reboot reads it.
+#[test]
+fn a_restart_after_a_failure_builds_only_on_what_is_durable() {
+    for fail_at in 1..=120 {
+        let mut random = Random::new(fail_at);
+        let disk = SimulatedDisk::new();
+        let mut wal = Wal::create(disk.clone(), 1, &genesis(), SEGMENT).expect("the disk works");
+        disk.fail_at(disk.operations() + fail_at, Fault::Broken);
+        work(&mut wal, genesis(), 40, &mut random);
+        disk.fail_at(0, Fault::Broken);
+
+        let (mut wal, found) = open(&disk).unwrap_or_else(|error| panic!("operation {fail_at}: {error}"));
+        let more = work(&mut wal, found, 2, &mut random);
+        assert_eq!(more.acknowledged, 2, "operation {fail_at}: the log goes on");
+        disk.crash(&mut random);
+        let (_, found) = open(&disk).unwrap_or_else(|error| panic!("operation {fail_at}, again: {error}"));
+        assert!(more.states.last() == Some(&found), "operation {fail_at}: another log after the power cut");
+    }
+}
+
+/// A disk whose directory cannot be synced for lack of space, as on a thin volume.
+struct FullDirectory(SimulatedDisk);
+
+impl Disk for FullDirectory {
+    type File = <SimulatedDisk as Disk>::File;
+
+    fn names(&self) -> io::Result<Vec<String>> {
+        self.0.names()
+    }
+
+    fn open(&self, name: &str) -> io::Result<Self::File> {
+        self.0.open(name)
+    }
+
+    fn create(&self, name: &str) -> io::Result<Self::File> {
+        self.0.create(name)
+    }
+
+    fn rename(&self, from: &str, to: &str) -> io::Result<()> {
+        self.0.rename(from, to)
+    }
+
+    fn remove(&self, name: &str) -> io::Result<()> {
+        self.0.remove(name)
+    }
+
+    fn sync_names(&self) -> io::Result<()> {
+        let has_second_segment = self.names()?.contains(&segment_name(2));
+        if has_second_segment { Err(io::ErrorKind::StorageFull.into()) } else { self.0.sync_names() }
+    }
+}
+
+#[test]
+fn a_log_does_not_go_on_with_a_segment_whose_successor_has_its_name() {
+    let disk = FullDirectory(SimulatedDisk::new());
+    let mut wal = Wal::create(&disk, 1, &genesis(), SEGMENT).expect("the disk works");
+    let error = (1..).find_map(|index| wal.append(&[write_of_entry(index)]).err());
+    assert!(matches!(error, Some(AppendError::Failed(_))), "{error:?}");
+}
