@@ -189,6 +189,9 @@ impl Piece {
         };
         let mut reader = Reader::new(content);
         let kind = reader.tag(HAS_SIZE + CHANGES + 1)?;
+        if kind % HAS_SIZE == NOTHING {
+            return Err(DecodeError::new(0, "unknown kind of piece"));
+        }
         let size_bytes = if kind > HAS_SIZE { Some(reader.u64()?) } else { None };
         let cursor = decode_cursor(&mut reader)?;
         let replicated = Replicated::decode(&mut reader)?;
@@ -364,4 +367,19 @@ fn piece_of_image(
         }
     }
     Ok(Piece::encode(kind, id, None, &summary, &rows))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_piece_of_an_unknown_kind_is_not_taken_for_rows() {
+        let summary = Summary::of(&SharedEngine::new(1).head);
+        let decodes = |kind: u8| {
+            let bytes = Piece::encode(kind, FlushId { lineage: 1, number: 1 }, None, &summary, &[]);
+            Piece::decode(&bytes).is_ok()
+        };
+        assert_eq!([NOTHING, START, ROWS, CHANGES, HAS_SIZE].map(decodes), [false, true, true, true, false]);
+    }
 }
