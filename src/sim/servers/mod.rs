@@ -15,7 +15,7 @@
 //! The cluster is generic over the engine in memory. `dkv sim` gives it the server's own, and compares every response
 //! with that of the reference engine. Both run the same state machine, so only a property can detect a bug in that.
 //!
-//! Left out: sockets, gRPC, redb and fjall, and the write-ahead log's bytes (`dkv sim logs` covers them).
+//! Left out: sockets and gRPC. `dkv sim stores` covers redb, fjall and the write-ahead log's bytes.
 
 mod accounts;
 mod action;

@@ -247,6 +247,15 @@ mod tests {
         assert_eq!(lines(&plan(1)), first);
     }
 
+    /// `.ci/run` has more seeds, with an optimised build.
+    #[test]
+    #[ignore = "gate"]
+    fn the_first_seeds_hold_and_reach_every_situation() {
+        let totals = run(Campaign { first_seed: 0, seeds: 30, steps: STEPS, threads: 1 }, &plan, false);
+        assert!(totals.failure.is_none(), "{:?}", totals.failure);
+        assert_eq!(totals.situations.0.len(), 32, "{totals}");
+    }
+
     #[test]
     fn a_failure_shrinks_to_the_steps_that_it_needs() {
         let fails = |plan: &Plan| {
