@@ -21,6 +21,7 @@ use crate::server::node::storage::corruption::{Corruption, Kind, system_remedy};
 use crate::server::node::storage::engine::{SharedEngine, start};
 use crate::server::node::storage::layout::{GROUPS, LOCK, MEMBER, image_end, store_of};
 use crate::server::node::storage::snapshots::Snapshots;
+use crate::server::node::storage::unfinished::Unfinished;
 use crate::server::node::storage::wal::{self, OpenError, Summary};
 
 /// The time between two messages about the verification of a store.
@@ -68,7 +69,8 @@ pub(crate) fn group_of(path: &Path) -> Option<u16> {
 /// The directories of the data groups in a data directory, by ascending number.
 pub(crate) fn group_directories(path: &Path) -> io::Result<Vec<PathBuf>> {
     let groups = path.join(GROUPS);
-    if !groups.is_dir() {
+    // The groups of an unfinished restore are incomplete too, and need no remedy of their own.
+    if !groups.is_dir() || matches!(Unfinished::find(&Directory::look_at(path)?), Ok(Some(_))) {
         return Ok(Vec::new());
     }
     let mut paths = fs::read_dir(groups)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;

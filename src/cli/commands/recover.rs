@@ -21,6 +21,7 @@ use crate::server::node::etcd::layout::existing_directory;
 use crate::server::node::metadata::Metadata;
 use crate::server::node::storage::bootstrap::{finish, foreign_file, read_survivor};
 use crate::server::node::storage::engine::start::record_engine;
+use crate::server::node::storage::unfinished::Unfinished;
 
 /// The default of `--name`.
 const UNNAMED: &str = "default";
@@ -102,6 +103,7 @@ fn recover(arguments: &Arguments) -> Result<(), CommandError> {
     if let Some(name) = foreign_file(&found)? {
         return Err(CommandError::ForeignFile(name));
     }
+    Unfinished::refuse(&found)?;
     if inspect::group_of(path).is_some() {
         return Err(RecoverError::Sharded.into());
     }

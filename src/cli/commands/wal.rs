@@ -25,6 +25,7 @@ use crate::server::node::etcd::layout::existing_directory;
 use crate::server::node::member::{self, Identity, Record};
 use crate::server::node::storage::bootstrap::is_unused;
 use crate::server::node::storage::corruption::{Corruption, Kind, REPLACE};
+use crate::server::node::storage::unfinished::Unfinished;
 use crate::server::node::storage::wal::{self, Batch, OpenError};
 
 #[derive(clap::Args, Debug)]
@@ -209,7 +210,13 @@ fn refuse(Place { directory, json }: &Place, error: &OpenError) -> ExitCode {
 
 fn directory(path: &Path) -> Result<Directory, Ended> {
     let none = |error| Ended::Output(fail(USAGE, &format_args!("{}: {error}", path.display())));
-    Directory::look_at(path).map_err(none)
+    let disk = Directory::look_at(path).map_err(none)?;
+    // The log of a member with a corrupt `member` file can still be read.
+    let Ok(Some(work)) = Unfinished::find(&disk) else { return Ok(disk) };
+    let file = work.mark().to_owned();
+    let reason = work.reason().to_owned();
+    let damage = Corruption { kind: Kind::Missing, file, offset_bytes: 0, reason, remedy: work.remedy() };
+    Err(OpenError::Damaged(damage).into())
 }
 
 fn verify(Place { directory: path, json }: &Place) -> Result<(), Ended> {

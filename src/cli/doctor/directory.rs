@@ -25,6 +25,7 @@ use crate::server::node::storage::contents::{Contents, contents};
 use crate::server::node::storage::corruption::{
     Corruption, DEVICE_FAILED, Kind, REPLACE, mentions, system_remedy,
 };
+use crate::server::node::storage::unfinished::Unfinished;
 use crate::server::node::storage::wal::{OpenError, SEGMENT_BYTES, Summary};
 
 /// How far a file's modification time may be in the future. A file server has its own clock.
@@ -149,6 +150,11 @@ pub(super) fn examine(place: &str, findings: &mut Vec<Finding>) -> io::Result<Op
         return Ok(None);
     }
     let disk = Directory::look_at(Path::new(place))?;
+    // A corrupt `member` file is reported below.
+    if let Ok(Some(work)) = Unfinished::find(&disk) {
+        findings.push(Finding::new(place, Problem::UnfinishedRestore, work.reason(), work.remedy()));
+        return Ok(None);
+    }
     let record = Record::read(&disk);
     findings.extend(damaged_slot(place, &disk));
 

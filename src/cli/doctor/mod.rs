@@ -57,6 +57,8 @@ pub(crate) enum Problem {
     MissingSegment,
     /// The directory belongs to another member or cluster, or to none.
     ForeignDirectory,
+    /// A restore or a conversion into the directory did not finish.
+    UnfinishedRestore,
     /// A member lags behind the others, or has lost data that it once had.
     StaleMember,
     /// A thread of a member makes no progress.
@@ -149,6 +151,7 @@ impl fmt::Display for Problem {
             Problem::DamagedBytes => "damaged bytes",
             Problem::MissingSegment => "missing segment",
             Problem::ForeignDirectory => "foreign directory",
+            Problem::UnfinishedRestore => "unfinished restore",
             Problem::StaleMember => "stale member",
             Problem::StalledThread => "stalled thread",
             Problem::SlowDisk => "slow disk",

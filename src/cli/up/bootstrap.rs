@@ -186,7 +186,7 @@ pub(crate) fn kept_in(data: &Path) -> Vec<PathBuf> {
 /// Whether a member has used this directory. A corrupt directory counts, so that its member can report the corruption.
 pub(super) fn holds_member(directory: &Path) -> bool {
     let Ok(disk) = Directory::look_at(directory) else { return false };
-    matches!(contents(&disk), Ok(Contents::Member) | Err(_))
+    matches!(contents(&disk), Ok(Contents::Member | Contents::Unfinished(_)) | Err(_))
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ use crate::server::node::disk::{Directory, Disk};
 use crate::server::node::storage::bootstrap::{is_recovering, is_unused};
 use crate::server::node::storage::contents::foreign_names;
 use crate::server::node::storage::layout::{BOOTSTRAP, GROUPS, MEMBER, is_member_file, segment_number};
+use crate::server::node::storage::unfinished::Unfinished;
 
 /// Names that show another database, a system's root, a home directory, or the inside of etcd's `member` directory.
 const OTHER_OWNERS: [&str; 13] = [
@@ -56,7 +57,7 @@ pub(super) fn check(path: &Path, stands_in_for_etcd: bool) -> Result<(), ServeEr
 /// does not expect that data to be served.
 fn is_half_wiped(disk: &Directory) -> io::Result<bool> {
     let names = disk.names()?;
-    if names.iter().any(|name| name == MEMBER) || is_recovering(disk)? {
+    if names.iter().any(|name| name == MEMBER) || is_recovering(disk)? || Unfinished::find(disk)?.is_some() {
         return Ok(false);
     }
     Ok(names.iter().any(|name| segment_number(name).is_some()) && !is_unused(disk)?)

@@ -10,9 +10,10 @@ use crate::server::node::Address;
 use crate::server::node::disk::Directory;
 use crate::server::node::storage::contents::{Contents, contents};
 
-/// Whether a directory has a member. A corrupt one counts, so that the start reports the corruption and not a flag.
+/// Whether a directory has a member. A corrupt or unfinished one counts, so that the start reports that and not a flag.
 pub(super) fn has_member(directory: &Path) -> bool {
-    Directory::look_at(directory).is_ok_and(|disk| matches!(contents(&disk), Ok(Contents::Member) | Err(_)))
+    Directory::look_at(directory)
+        .is_ok_and(|disk| matches!(contents(&disk), Ok(Contents::Member | Contents::Unfinished(_)) | Err(_)))
 }
 
 /// What the flags say about a member's own peer address.

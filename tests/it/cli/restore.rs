@@ -9,7 +9,7 @@ use dkv::node::disk::Directory;
 use dkv::node::founding::remains as read_survivor;
 
 use crate::kit::backups::{RESTORE, backed_up, names};
-use crate::kit::{Member, SmallDisk, run_in, succeed_in};
+use crate::kit::{Member, Scratch, SmallDisk, dkv_line, eventually, run_in, succeed_in};
 
 /// The cluster id and the revision of a stopped member.
 fn cluster_and_revision(directory: &Path) -> (u64, u64) {
@@ -62,6 +62,78 @@ fn a_failed_restore_removes_only_what_it_created() {
         assert!(code == Some(1) && output.contains("No space left"), "{output}");
         assert_eq!(names(volume), before);
     }
+}
+
+/// Starts a restore whose backup is a pipe without a writer, and kills it while it waits for that.
+fn interrupt_restore(scratch: &Scratch, directory: &str) {
+    let pipe = scratch.join(&format!("{directory}.pipe"));
+    nix::unistd::mkfifo(&pipe, nix::sys::stat::Mode::S_IRWXU).expect("the directory is writable");
+    let line =
+        format!("snapshot restore {directory}.pipe --initial-cluster-token new --data-dir {directory}");
+    let mut restore = dkv_line(&line).current_dir(scratch.path()).spawn().expect("dkv starts");
+    let mark = scratch.join(directory).join("dkv-restoring");
+    eventually("the mark", || fs::metadata(&mark).map_err(|error| error.to_string()));
+    restore.kill().and_then(|()| restore.wait()).expect("the restore runs");
+}
+
+#[test]
+fn every_tool_names_an_interrupted_restore() {
+    let scratch = backed_up("restore-interrupted");
+    interrupt_restore(&scratch, "new");
+    let directory = scratch.join("new");
+    // A failed attempt does not finish the restore.
+    let (code, output) =
+        run_in(scratch.path(), "snapshot restore typo --initial-cluster-token new --data-dir new");
+    assert_eq!(code, Some(1), "{output}");
+
+    let reason = "a restore into this directory did not finish";
+    for flags in [&[][..], &["--force-new-cluster"], &["--shards", "2"]] {
+        let Err(output) = Member::try_alone(&directory, flags) else { panic!("a member starts") };
+        assert!(output.contains(reason) && !output.contains("--replace"), "{output}");
+    }
+    for command in ["doctor", "wal verify", "wal dump", "wal repair", "recover --force-new-cluster --yes"] {
+        let (code, output) = run_in(scratch.path(), &format!("{command} new"));
+        assert!(code == Some(1) && output.contains(reason), "{command}: {output}");
+    }
+    succeed_in(scratch.path(), &format!("{RESTORE} --data-dir new"));
+    assert_eq!(Member::alone(&directory, &[]).request(&["get", "key"]), "key\nsaved\n");
+}
+
+#[test]
+fn a_repeated_restore_removes_only_the_files_of_the_interrupted_one() {
+    let scratch = backed_up("restore-repeated");
+    let directory = scratch.join("new");
+    succeed_in(scratch.path(), &format!("{RESTORE} --data-dir new --shards 2"));
+    for name in ["dkv-restoring", "notes", "groups/1/notes"] {
+        fs::write(directory.join(name), "").expect("the directory is writable");
+    }
+    fs::create_dir(directory.join(".dkv-convert-0123456789abcdef")).expect("the directory is writable");
+    let (code, output) = run_in(scratch.path(), &format!("{RESTORE} --data-dir new"));
+    assert!(code == Some(1) && output.contains("groups/1"), "{output}");
+    fs::remove_file(directory.join("groups/1/notes")).expect("the file is kept");
+
+    succeed_in(scratch.path(), &format!("{RESTORE} --data-dir new"));
+    succeed_in(scratch.path(), &format!("{RESTORE} --data-dir plain"));
+    let mut left = names(&directory);
+    assert!(left.remove("notes"));
+    assert_eq!(left, names(&scratch.join("plain")));
+}
+
+#[test]
+fn a_bad_backup_leaves_nothing_behind() {
+    let scratch = Scratch::new("restore-bad");
+    fs::write(scratch.join("backup"), "nonsense").expect("the directory is writable");
+    let (code, output) = run_in(scratch.path(), &format!("{RESTORE} --data-dir parent/new"));
+    assert_eq!(code, Some(1), "{output}");
+    assert_eq!(names(scratch.path()), ["backup".to_owned()].into());
+}
+
+#[test]
+fn an_unfinished_conversion_does_not_become_an_empty_cluster() {
+    let scratch = Scratch::new("restore-conversion");
+    fs::write(scratch.join(".converting"), "").expect("the directory is writable");
+    let Err(output) = Member::try_alone(scratch.path(), &[]) else { panic!("a member starts") };
+    assert!(output.contains("conversion of etcd's data into this directory did not finish"), "{output}");
 }
 
 #[test]

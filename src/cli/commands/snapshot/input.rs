@@ -18,8 +18,8 @@ pub(super) struct Input {
     /// Do not check the SHA-256 of an etcd snapshot; a copy of etcd's member/snap/db has none
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub(super) skip_hash_check: Option<bool>,
-    /// Existing directory for temporary stores [default: the data directory or its nearest existing parent for
-    /// restore, the directory of the output for export, and otherwise the directory of the file]
+    /// Existing directory for temporary stores [default: the data directory for restore, the directory of the
+    /// output for export, and otherwise the directory of the file]
     #[arg(long, value_name = "DIRECTORY")]
     scratch_dir: Option<PathBuf>,
     /// Size of the cache of each temporary store

@@ -1,6 +1,7 @@
 //! `dkv snapshot`: saves, lists, verifies, restores and exports backups. It also reads etcd's snapshots.
 
 mod cobra;
+mod destination;
 mod error;
 mod etcdutl;
 mod export;

@@ -1,12 +1,13 @@
 //! `dkv snapshot restore`: creates one member of a new cluster from a backup or an etcd snapshot.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::{fs, io};
 
 use sha2::{Digest, Sha256};
 
+use super::destination;
 use super::error::{SnapshotError, io_error};
-use super::input::{Input, describe_accounts, describe_size, is_sharded, nearest_directory};
+use super::input::{Input, describe_accounts, describe_size, is_sharded};
 use super::rewind::{Rewound, rewind};
 use super::start;
 use crate::cli::output::warn;
@@ -18,18 +19,14 @@ use crate::core::kv::{EngineError, Revision, View};
 use crate::core::machine::{QuotaState, RateLimit, Tables};
 use crate::core::shard::GROUPS_MAX;
 use crate::core::{geo, takeover};
-use crate::server::embed::initial_cluster;
+use crate::server::embed::initial_cluster::{self, Url};
 use crate::server::embed::stored_peers::StoredPeers;
 use crate::server::node::SharedEngine;
 use crate::server::node::backup::Summary;
-use crate::server::node::disk::{Directory, missing_directories};
-use crate::server::node::etcd::layout::existing_directory;
+use crate::server::node::disk::Directory;
 use crate::server::node::member::Identity;
-use crate::server::node::storage::bootstrap::{NewMember, create_member_with, finish, random_ids};
-use crate::server::node::storage::contents::{Contents, contents, remove_member_files};
-use crate::server::node::storage::layout::{GROUPS, LOCK};
+use crate::server::node::storage::bootstrap::{NewMember, create_member_with, random_ids};
 use crate::server::node::storage::restore::{Extract, Layout};
-use crate::server::node::storage::snapshots::Put;
 use crate::server::node::storage::wal::SEGMENT_BYTES;
 use crate::server::node::transport::token::Tokens;
 
@@ -49,7 +46,7 @@ pub(super) struct Restore {
     /// Token of the new cluster; must differ from the token of the backed-up cluster
     #[arg(long, value_name = "TOKEN")]
     pub(super) initial_cluster_token: String,
-    /// The data directory, which must be empty or not exist [default: NAME.dkv]
+    /// The data directory, which must be empty, not exist, or hold an unfinished restore [default: NAME.dkv]
     #[arg(long, value_name = "DIRECTORY")]
     pub(super) data_dir: Option<PathBuf>,
     /// Create a sharded cluster with this many data groups; pass the same number for every member
@@ -124,8 +121,7 @@ fn beginning_with(identity: Identity, file: &SnapshotFile, store: &Summary, argu
 
 /// Verifies the file and creates the member from it. Returns the text for the operator.
 pub(super) fn restore(arguments: &Restore) -> Result<String, SnapshotError> {
-    let Restore { input, name, initial_cluster, initial_cluster_token: token, data_dir, shards, .. } =
-        arguments;
+    let Restore { name, initial_cluster, initial_cluster_token: token, data_dir, shards, .. } = arguments;
     let alone = initial_cluster::alone(name, None);
     let initial_cluster = if initial_cluster.is_empty() { &alone } else { initial_cluster };
     let speak_tls = initial_cluster.iter().any(|member| member.contains("=https://"));
@@ -135,11 +131,30 @@ pub(super) fn restore(arguments: &Restore) -> Result<String, SnapshotError> {
     let layout = shards.map(|groups| Layout::new(groups, &ids)).transpose()?;
     let directory = data_dir.clone().unwrap_or_else(|| format!("{name}.dkv").into());
 
-    // The verification may take minutes, so a directory that is in use is refused before it.
-    if missing_directories(&directory).is_empty() {
-        require_empty(&Directory::look_at(&directory).map_err(io_error(&directory))?, &directory)?;
-    }
-    let (file, mut store) = input.open(nearest_directory(&directory))?;
+    // The verification may take minutes, so the directory is checked and marked before it.
+    let cluster = NewCluster { identity, members, speak_tls, layout };
+    destination::fill(&directory, |disk| write_member(arguments, cluster, disk, &directory))
+}
+
+/// What the flags say about the new cluster.
+struct NewCluster {
+    /// The ids that follow from the names and the token.
+    identity: Identity,
+    members: BTreeMap<String, Url>,
+    speak_tls: bool,
+    layout: Option<Layout>,
+}
+
+/// Does the work of [`restore`] in the marked directory.
+fn write_member(
+    arguments: &Restore,
+    cluster: NewCluster,
+    disk: &Directory,
+    directory: &Path,
+) -> Result<String, SnapshotError> {
+    let Restore { input, initial_cluster_token: token, shards, .. } = arguments;
+    let NewCluster { identity, ref members, speak_tls, layout } = cluster;
+    let (file, mut store) = input.open(directory)?;
     require_new_identity(&file, identity, arguments)?;
     if layout.is_some() && store.leases > 0 {
         return Err(SnapshotError::HasLeases(store.leases));
@@ -148,7 +163,7 @@ pub(super) fn restore(arguments: &Restore) -> Result<String, SnapshotError> {
     let mut notes = notes(&file, &store)?;
     notes += &note_on_limits(&store.head, shards.is_some())?;
     // It may own a temporary store that the new head reads, so it must live until the member is written.
-    let rewound = set_new_head(&mut store, &file, &directory, arguments)?;
+    let rewound = set_new_head(&mut store, &file, directory, arguments)?;
     if let Some(rewound) = &rewound {
         notes += &rewound.notes;
     }
@@ -157,23 +172,26 @@ pub(super) fn restore(arguments: &Restore) -> Result<String, SnapshotError> {
     let identity = beginning_with(identity, &file, &store, arguments);
     let founding = NewMember {
         identity,
-        members: ids,
+        members: initial_cluster::ids(members),
         state: layout.as_ref().map_or(&store.head, |layout| &layout.meta),
-        drawn: random_ids().map_err(io_error(&directory))?,
+        drawn: random_ids().map_err(io_error(directory))?,
         segment_bytes: SEGMENT_BYTES,
     };
     let revision = store.head.position().revision;
     let report = &mut progress("restoring");
-    create_member(&directory, &founding, token, |put| match &layout {
+    create_member_with(disk, &founding, |put| match &layout {
         Some(layout) => {
             let extract: Extract<'_> =
                 &|head, keeps, progress, put| file.extract(&store, head, keeps, progress, put);
-            layout.write(&directory, &founding, extract, revision, report, put)
+            layout.write(directory, &founding, extract, revision, report, put)
         }
         None => file.rewrite(&store, report, put),
-    })?;
-    StoredPeers::restored(identity, &members).write(&directory).map_err(io_error(&directory))?;
-    Ok(next_steps(arguments, speak_tls, &directory, revision, &notes))
+    })
+    .map_err(io_error(directory))?;
+    // The id of a restored cluster also depends on the store and does not show the token, so the token is recorded.
+    Tokens::default().with(Some(token)).write(disk).map_err(io_error(directory))?;
+    StoredPeers::restored(identity, members).write(directory).map_err(io_error(directory))?;
+    Ok(next_steps(arguments, speak_tls, directory, revision, &notes))
 }
 
 /// Refuses the id of the backed-up cluster, which the same names and token would give.
@@ -211,7 +229,7 @@ fn set_new_head(
         store.head = independent(bumped);
         return Ok(None);
     };
-    let options = input.options(nearest_directory(directory));
+    let options = input.options(directory);
     let rewound = rewind(input, file, store, Revision(revision), &options)?;
     // The backup's own revision had other keys, so the new cluster must start above it.
     store.head = independent(bump.apply_at_least(&rewound.head, 1)?);
@@ -252,70 +270,4 @@ fn next_steps(
          members, if any, from the same backup with the same options.\n{}",
         start::after_restore(name, directory, uses_tls)
     )
-}
-
-fn require_empty(disk: &Directory, path: &Path) -> Result<(), SnapshotError> {
-    let found = match contents(disk).map_err(io_error(path))? {
-        Contents::Empty if path.join(GROUPS).exists() => format!("{GROUPS:?}"),
-        Contents::Empty if existing_directory(path.to_owned()) != path => "a member's data".to_owned(),
-        Contents::Empty => return Ok(()),
-        Contents::Member => "a member's data".to_owned(),
-        Contents::Foreign(name) => format!("{name:?}"),
-    };
-    Err(SnapshotError::DirectoryNotEmpty { path: path.to_owned(), found })
-}
-
-/// Creates the member in an empty directory. After a failure, removes what it created and nothing else.
-fn create_member(
-    path: &Path,
-    member: &NewMember<'_>,
-    token: &str,
-    content: impl FnOnce(Put<'_>) -> io::Result<()>,
-) -> Result<(), SnapshotError> {
-    let new_directories = missing_directories(path);
-    let created = lock_and_fill(path, member, token, content);
-    if created.is_err() {
-        // Another process may have put files there. `remove_dir` removes only an empty directory, so those stay.
-        for directory in new_directories {
-            drop(fs::remove_dir(directory));
-        }
-    }
-    created
-}
-
-/// Locks the directory and writes the member's files. After a failure, removes those files.
-fn lock_and_fill(
-    path: &Path,
-    member: &NewMember<'_>,
-    token: &str,
-    content: impl FnOnce(Put<'_>) -> io::Result<()>,
-) -> Result<(), SnapshotError> {
-    let lock = path.join(LOCK);
-    let is_lock_new = !lock.exists();
-    let disk = Directory::take(path).map_err(io_error(path))?;
-    // Another process may have used the directory before this one locked it.
-    require_empty(&disk, path)?;
-    let Err(error) = write_files(&disk, member, token, content) else { return Ok(()) };
-
-    // The `member` file keeps a member from starting while some groups are left.
-    match fs::remove_dir_all(path.join(GROUPS)) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {}
-        _ => drop(remove_member_files(&disk)),
-    }
-    if is_lock_new {
-        drop(fs::remove_file(&lock));
-    }
-    Err(io_error(path)(error))
-}
-
-fn write_files(
-    disk: &Directory,
-    member: &NewMember<'_>,
-    token: &str,
-    content: impl FnOnce(Put<'_>) -> io::Result<()>,
-) -> io::Result<()> {
-    finish(disk)?;
-    create_member_with(disk, member, content)?;
-    // The id of a restored cluster also depends on the store and does not show the token, so the token is recorded.
-    Tokens::default().with(Some(token)).write(disk)
 }

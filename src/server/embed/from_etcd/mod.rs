@@ -33,9 +33,8 @@ use crate::server::node::etcd::scratch;
 use crate::server::node::etcd::source::{Cluster, Source};
 use crate::server::node::server::Extras;
 use crate::server::node::storage::contents::{Contents, contents, remove_member_files};
+use crate::server::node::storage::layout::CONVERTING;
 use crate::server::threads;
-
-const CONVERTING: &str = ".converting";
 
 const NOTICE_TEXT: &str = "\
 dkv runs this member, and keeps its data in the directory `dkv`.
@@ -174,6 +173,7 @@ impl Start {
         if self.own.join(CONVERTING).exists() {
             scratch::remove_leftovers(&self.own)?;
             remove_member_files(&disk)?;
+            disk.remove(CONVERTING)?;
         }
         if contents(&disk)? != Contents::Empty {
             return Err(FromEtcdError::Occupied(self.own.clone()));

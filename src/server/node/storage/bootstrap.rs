@@ -3,7 +3,9 @@
 //! The member gets a snapshot and an empty log, as if a leader had just sent it that snapshot. All members of the new
 //! cluster start after the same entry. The cluster has a new id, so members of the old cluster cannot talk to it.
 //!
-//! [`create_member`] fills an empty directory. [`replace`] atomically replaces an existing member. It stages the new files under
+//! [`create_member`] fills an empty directory, which is marked as an unfinished restore meanwhile.
+//!
+//! [`replace`] atomically replaces an existing member. It stages the new files under
 //! the prefix `recovered-`, and the staged log is the commit point. A crash before that point leaves a few unused files.
 //! After it, [`finish`] completes the replacement the next time that the directory is used.
 //!
@@ -32,9 +34,10 @@ use crate::server::node::storage::applied_hint;
 use crate::server::node::storage::contents::{Contents, contents, magic, remove_member_files};
 use crate::server::node::storage::disk::Disk;
 use crate::server::node::storage::engine::{SharedEngine, start};
-use crate::server::node::storage::layout::{self, is_member_file, segment_name};
+use crate::server::node::storage::layout::{self, MEMBER, RESTORING, is_member_file, segment_name};
 use crate::server::node::storage::member_file::{self, Identity, Record};
 use crate::server::node::storage::snapshots::{CHUNK_BYTES, Put, Snapshots};
+use crate::server::node::storage::unfinished::Unfinished;
 use crate::server::node::storage::wal::{SEGMENT_MAGIC, Wal, inspect};
 
 /// The subdirectory in which a recovery archives the old files.
@@ -69,16 +72,45 @@ pub fn random_ids() -> io::Result<[u64; 2]> {
     Ok([random()?, random()?])
 }
 
-/// Creates a member in an empty directory.
+/// Creates a member in a directory that is empty, or that an earlier call did not finish.
 ///
 /// # Errors
-/// The disk failed or is full. No member can start from the files that remain.
+/// The directory has a member. Or the disk failed or is full, and no member can start from the files that remain.
 pub fn create_member<D: Disk>(disk: &D, member: &NewMember<'_>) -> io::Result<()> {
+    begin_restore(disk)?;
+    write_member(disk, member)?;
+    end_restore(disk)
+}
+
+/// Durably marks a directory as an unfinished restore. Removes the member's files that an earlier attempt, or a member
+/// that was never admitted, has left.
+pub(crate) fn begin_restore(disk: &impl Disk) -> io::Result<()> {
+    let has_files = disk.names()?.iter().any(|name| name == MEMBER || layout::segment_number(name).is_some());
+    let is_repeated = Unfinished::find(disk)? == Some(Unfinished::Restore);
+    if has_files && !is_repeated && !is_unused(disk)? {
+        return Err(io::Error::new(io::ErrorKind::AlreadyExists, "the directory already has a member"));
+    }
+    if !is_repeated {
+        disk.create(RESTORING)?;
+    }
+    // An earlier attempt may have been killed before its mark was durable.
+    disk.sync_names()?;
+    if is_repeated || has_files { remove_member_files(disk) } else { Ok(()) }
+}
+
+/// Removes the mark of [`begin_restore`]. This is the commit point, so all other changes must be durable.
+pub(crate) fn end_restore(disk: &impl Disk) -> io::Result<()> {
+    disk.remove(RESTORING)?;
+    disk.sync_names()
+}
+
+fn write_member<D: Disk>(disk: &D, member: &NewMember<'_>) -> io::Result<()> {
     let state = member.state.for_new_cluster();
     create_member_with(disk, member, |put| write_snapshot::<Shipped, _>(&state, CHUNK_BYTES, put))
 }
 
-/// As [`create_member`], with the snapshot that `content` streams. The member's `state` gives only its position and its level.
+/// Writes a member's files, with the snapshot that `content` streams. The member's `state` gives only its position and
+/// its level. The caller marks the data directory as [`Unfinished`] meanwhile.
 pub(crate) fn create_member_with<D: Disk>(
     disk: &D,
     member: &NewMember<'_>,
@@ -115,7 +147,7 @@ pub fn replace<D: Disk>(disk: &D, member: &NewMember<'_>) -> io::Result<()> {
     let staged = Staged(disk);
     // An attempt that was interrupted before its commit point has left files, which must not become the member's.
     staged.clear()?;
-    if let Err(error) = create_member(&staged, member) {
+    if let Err(error) = write_member(&staged, member) {
         drop(staged.clear());
         return Err(error);
     }
@@ -126,17 +158,24 @@ pub fn replace<D: Disk>(disk: &D, member: &NewMember<'_>) -> io::Result<()> {
 /// of a member that was [never admitted](is_unused), so that it starts afresh with its current settings.
 ///
 /// # Errors
-/// The disk failed. The call can be repeated.
+/// The disk failed, and the call can be repeated. Or a restore into the directory did not finish.
 pub fn finish(disk: &impl Disk) -> io::Result<()> {
+    finish_replacement(disk)?;
+    Unfinished::refuse(disk)?;
+    if is_unused(disk)? {
+        remove_member_files(disk)?;
+    }
+    Ok(())
+}
+
+/// The part of [`finish`] that completes a [`replace`]. It reads none of the old member's files.
+pub(crate) fn finish_replacement(disk: &impl Disk) -> io::Result<()> {
     let names = disk.names()?;
     if names.contains(&staged_log()) {
         archive_old_files(disk, &names)?;
     }
     if is_recovering(disk)? {
         install_staged_files(disk)?;
-    }
-    if is_unused(disk)? {
-        remove_member_files(disk)?;
     }
     Ok(())
 }
@@ -148,7 +187,9 @@ fn staged_log() -> String {
 
 /// Moves the member's files among `names` to [`BEFORE`].
 fn archive_old_files(disk: &impl Disk, names: &[String]) -> io::Result<()> {
-    for name in names.iter().filter(|name| is_member_file(name)) {
+    // A mark that the old member has ignored would count again for the new one, which has never started.
+    let is_mark = |name: &str| Unfinished::ALL.iter().any(|work| work.mark() == name);
+    for name in names.iter().filter(|name| is_member_file(name) || is_mark(name)) {
         disk.rename(name, &format!("{BEFORE}/{name}"))?;
     }
     disk.sync_names()?;
@@ -192,7 +233,7 @@ pub(crate) fn is_recovering(disk: &impl Disk) -> io::Result<bool> {
 pub fn foreign_file(disk: &impl Disk) -> io::Result<Option<String>> {
     Ok(match contents(disk)? {
         Contents::Foreign(name) => Some(name),
-        Contents::Empty | Contents::Member => None,
+        Contents::Empty | Contents::Member | Contents::Unfinished(_) => None,
     })
 }
 
@@ -266,6 +307,7 @@ pub struct Survivor {
 /// # Errors
 /// The directory holds no member, is corrupt, or cannot be read.
 pub fn read_survivor<D: Disk>(disk: &D) -> io::Result<Survivor> {
+    Unfinished::refuse(disk)?;
     let Some(Record { identity, .. }) = Record::read(disk)? else {
         let reason = "not a data directory: the file `member` is missing";
         return Err(io::Error::new(io::ErrorKind::NotFound, reason));
@@ -374,6 +416,64 @@ mod tests {
             assert!(kept.count() > 2, "what was there is kept");
         }
         assert!(olds > 10 && news > 10, "{olds} and {news}");
+    }
+
+    fn restore(disk: &SimulatedDisk, state: &SharedEngine) -> io::Result<()> {
+        let members = [NodeId(1)].into();
+        let member = NewMember { identity: NEW, members, state, drawn: [3, 4], segment_bytes: SEGMENT_BYTES };
+        create_member(&disk, &member)
+    }
+
+    /// The second crash interrupts the removal of what the first one has left.
+    #[test]
+    fn an_interrupted_restore_is_refused_by_name_and_can_be_repeated() {
+        let Survivor { state, .. } = read_survivor(&survivor()).expect("it is sound");
+        let restored = (NEW, 1, 21, Index(20));
+        let mut refusals = 0;
+        for first in 1..40 {
+            for second in 1..40 {
+                let disk = SimulatedDisk::new();
+                disk.create(".keep").and_then(|_| disk.sync_names()).expect("the disk works");
+                let mut is_marked = false;
+                for crash_at in [first, second] {
+                    disk.fail_at(disk.operations() + crash_at, Fault::PowerLoss);
+                    let outcome = restore(&disk, &state);
+                    disk.crash(&mut Random::new(first * 100 + second));
+                    // The first two operations create the mark.
+                    is_marked |= crash_at > 2;
+                    match finish(&disk) {
+                        Err(error) => {
+                            assert!(outcome.is_err(), "a finished restore stays so");
+                            assert!(error.to_string().starts_with("a restore into"), "{error}");
+                            assert!(read_survivor(&disk).is_err());
+                            refusals += 1;
+                        }
+                        Ok(()) if is_marked => {
+                            assert_eq!(reopen(&disk), restored, "crashes at {first} and {second}");
+                            break;
+                        }
+                        Ok(()) => assert_eq!(disk.names().expect("it has names"), [".keep"]),
+                    }
+                }
+                if contents(&disk).expect("the disk works") != Contents::Member {
+                    restore(&disk, &state).expect("the disk works");
+                }
+                assert_eq!(reopen(&disk), restored);
+                assert!(disk.open(".keep").is_ok());
+            }
+        }
+        assert!(refusals > 100, "{refusals}");
+    }
+
+    #[test]
+    fn a_restore_removes_no_member_that_has_started() {
+        let disk = survivor();
+        let Survivor { state, .. } = read_survivor(&disk).expect("it is sound");
+        restore(&disk, &state).expect_err("the directory has a member");
+        disk.create(RESTORING).expect("the disk works");
+        restore(&disk, &state).expect_err("the member has started");
+        finish(&disk).expect("the mark does not count");
+        assert_eq!(reopen(&disk), (OLD, 3, 21, Index(20)));
     }
 
     #[test]

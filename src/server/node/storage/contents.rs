@@ -8,6 +8,7 @@ use super::disk::{Disk, DiskFile};
 use super::layout::{BOOTSTRAP, LOCK, MEMBER, is_member_file, is_settings_file, segment_number};
 use super::member_file::Record;
 use super::two_slot::TwoSlotFile;
+use super::unfinished::Unfinished;
 use super::wal::SEGMENT_MAGIC;
 
 /// The files that a crash can leave before a new member has a log or a `member` file.
@@ -55,6 +56,8 @@ pub(crate) enum Contents {
     Empty,
     /// The data of a member, which may be corrupt.
     Member,
+    /// A part of the files of a new member.
+    Unfinished(Unfinished),
     /// No member, but this file, which dkv did not write.
     Foreign(String),
 }
@@ -66,6 +69,9 @@ pub(crate) enum Contents {
 pub(crate) fn contents(disk: &impl Disk) -> io::Result<Contents> {
     if bootstrap::is_recovering(disk)? {
         return Ok(Contents::Member);
+    }
+    if let Some(work) = Unfinished::find(disk)? {
+        return Ok(Contents::Unfinished(work));
     }
     if let Some(name) = foreign_names(disk)?.into_iter().next() {
         return Ok(Contents::Foreign(name));
@@ -80,7 +86,7 @@ pub(crate) fn contents(disk: &impl Disk) -> io::Result<Contents> {
 /// # Errors
 /// As for [`contents`].
 pub(crate) fn foreign_names(disk: &impl Disk) -> io::Result<Vec<String>> {
-    if bootstrap::is_recovering(disk)? {
+    if bootstrap::is_recovering(disk)? || Unfinished::find(disk)?.is_some() {
         return Ok(Vec::new());
     }
     let mut names = disk.names()?;

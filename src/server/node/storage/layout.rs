@@ -1,7 +1,8 @@
 //! The names of a member's files.
 //!
-//! dkv removes, renames and overwrites only files for which [`is_member_file`] or [`is_settings_file`] holds. Names are
-//! matched exactly, never by prefix. A new kind of file must be added here, or a recovery leaves it behind.
+//! dkv removes, renames and overwrites only its marks, and files for which [`is_member_file`] or [`is_settings_file`]
+//! holds. Names are matched exactly, never by prefix. A new kind of file must be added here, or a recovery leaves it
+//! behind.
 
 use super::engine::EngineKind;
 use crate::core::raft::{EntryId, Index, Term};
@@ -17,6 +18,12 @@ pub(crate) const GROUPS: &str = "groups";
 
 /// The file in which `--bootstrap-expect` records the initial members. It exists before the member does.
 pub(crate) const BOOTSTRAP: &str = "bootstrap";
+
+/// The mark of a restore that has not finished. It is not hidden, so that `rm -r *` removes it with the other files.
+pub(crate) const RESTORING: &str = "dkv-restoring";
+
+/// The mark of a conversion of etcd's data that has not finished.
+pub(crate) const CONVERTING: &str = ".converting";
 
 /// The peer addresses of the latest start, and that file on its way to its name.
 pub(crate) const PEERS: &str = "dkv-peers";

@@ -4,14 +4,16 @@
 //! is read once for each group of the member, in bounded memory.
 
 use std::collections::BTreeSet;
-use std::io;
 use std::path::Path;
+use std::{fs, io};
 
 use super::backup::Progress;
 use super::bootstrap::{NewMember, create_member_with, random_ids};
-use super::disk::{Directory, create_directory_for_owner, sync_parent};
+use super::contents::remove_member_files;
+use super::disk::{Directory, Disk, create_directory_for_owner, sync_parent};
 use super::engine::SharedEngine;
-use super::layout::GROUPS;
+use super::files::in_file;
+use super::layout::{GROUPS, LOCK};
 use super::member_file::{Identity, group_cluster};
 use super::snapshots::{CHUNK_BYTES, Put};
 use crate::core::auth::Accounts;
@@ -79,8 +81,7 @@ impl Layout {
     ) -> io::Result<()> {
         // The directory marks the cluster as sharded, even on a member without replicas.
         let groups = path.join(GROUPS);
-        create_directory_for_owner(&groups)?;
-        sync_parent(&groups)?;
+        create_directory_for_owner(&groups).and_then(|()| sync_parent(&groups)).map_err(in_file(&groups))?;
         let Identity { cluster, member } = meta.identity;
         let own: Vec<GroupId> = self.map.groups_at(member).collect();
         for (done, &group) in (0..).zip(&own) {
@@ -96,10 +97,32 @@ impl Layout {
             };
             let is_own = |key: &Key| slots.contains(slot_of(key));
             let mut progress = |at, size| progress(done * size + at, own.len() as u64 * size);
-            create_member_with(&Directory::take(&groups.join(group.to_string()))?, &replica, |put| {
-                extract(&state, &is_own, &mut progress, put)
-            })?;
+            let directory = groups.join(group.to_string());
+            let disk = Directory::take(&directory).map_err(in_file(&directory))?;
+            create_member_with(&disk, &replica, |put| extract(&state, &is_own, &mut progress, put))
+                .map_err(in_file(&directory))?;
         }
         write_snapshot::<Shipped, _>(&self.meta, CHUNK_BYTES, put)
     }
+}
+
+/// Durably removes the data groups that an unfinished restore has created below `path`. Fails if other files are there.
+pub(crate) fn remove_groups(path: &Path) -> io::Result<()> {
+    let groups = path.join(GROUPS);
+    if !groups.try_exists().map_err(in_file(&groups))? {
+        return Ok(());
+    }
+    let names = Directory::look_at(&groups).and_then(|groups| groups.names()).map_err(in_file(&groups))?;
+    for name in names.iter().filter(|name| name.parse::<u16>().is_ok()) {
+        let group = groups.join(name);
+        remove_group(&group).map_err(in_file(&group))?;
+    }
+    fs::remove_dir(&groups).and_then(|()| sync_parent(&groups)).map_err(in_file(&groups))
+}
+
+fn remove_group(path: &Path) -> io::Result<()> {
+    let disk = Directory::take(path)?;
+    remove_member_files(&disk)?;
+    disk.remove(LOCK)?;
+    fs::remove_dir(path)
 }

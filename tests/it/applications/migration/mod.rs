@@ -64,8 +64,11 @@ fn events(server: &Server, from: u64) -> Vec<Value> {
 }
 
 fn has_temporary_store(directory: &Path) -> bool {
-    let mut entries = fs::read_dir(directory).expect("the directory exists").flatten();
-    entries.any(|entry| entry.file_name().to_string_lossy().starts_with(".dkv-convert-"))
+    let entries = |directory: &Path| fs::read_dir(directory).into_iter().flatten().flatten();
+    // A restore keeps it in the new data directory.
+    let below = entries(directory).flat_map(|entry| entries(&entry.path()));
+    let mut all = fs::read_dir(directory).expect("the directory exists").flatten().chain(below);
+    all.any(|entry| entry.file_name().to_string_lossy().starts_with(".dkv-convert-"))
 }
 
 /// A cluster of one member, of etcd or of dkv.

@@ -176,7 +176,8 @@ fn a_larger_snapshot_needs_no_more_memory_and_leaves_no_temporary_store() {
     });
     run(kill().arg("-INT").arg(child.id().to_string())).expect("the process exists");
     assert_eq!(child.wait().expect("the process is a child").code(), Some(130));
-    assert!(!has_temporary_store(directory) && !directory.join("stopped").exists());
+    assert!(!has_temporary_store(directory));
+    assert!(directory.join("stopped/dkv-restoring").exists(), "a start must not take it for empty");
 }
 
 #[test]
