@@ -17,7 +17,7 @@ pub(crate) use crate::server::embed::config::engine::{engine_at, stored_engine a
 use crate::server::node::disk::{Directory, Disk};
 use crate::server::node::member::Record;
 use crate::server::node::storage::applied_hint;
-use crate::server::node::storage::corruption::{Corruption, Kind, system_remedy};
+use crate::server::node::storage::corruption::{Corruption, Kind, REPLACE_STORE, system_remedy};
 use crate::server::node::storage::engine::{SharedEngine, start};
 use crate::server::node::storage::layout::{GROUPS, LOCK, MEMBER, image_end, store_of};
 use crate::server::node::storage::snapshots::Snapshots;
@@ -26,10 +26,6 @@ use crate::server::node::storage::wal::{self, OpenError, Summary};
 
 /// The time between two messages about the verification of a store.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
-
-/// The remedy for a store that is damaged or missing.
-const REPLACE_STORE: &str = "Start this member with --replace and an empty data directory. If no other member is \
-     left, restore a backup";
 
 /// The remedy for a damaged store if the log names no checkpoint.
 const REBUILD_STORE: &str =
@@ -145,16 +141,7 @@ pub(crate) fn verify_store(
     if is_missing && !is_checkpoint(&content.durable.snapshot) {
         return Ok(Ok(StoreState::None));
     }
-    // A copy of a directory may lack the file.
-    let lock = match File::open(path.join(LOCK)) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-        lock => Some(lock?),
-    };
-    match lock.as_ref().map_or(Ok(()), File::try_lock) {
-        Err(TryLockError::WouldBlock) => return Ok(Ok(StoreState::InUse)),
-        Err(TryLockError::Error(error)) => return Err(error.into()),
-        Ok(()) => {}
-    }
+    let Some(_lock) = lock_if_stopped(path)? else { return Ok(Ok(StoreState::InUse)) };
     // The member may have stopped only after `content` was read.
     let (log, durable) = wal::inspect(&disk, |_| ())?;
     let mut is_needed = is_checkpoint(&durable.snapshot);
@@ -175,6 +162,20 @@ pub(crate) fn verify_store(
         state => {
             Ok(state.map_err(|error| StoreDamage { is_missing, is_needed, reason: start::cause(&error) }))
         }
+    }
+}
+
+/// Keeps the member from starting until the result is dropped. Returns `None` if it is running.
+pub(crate) fn lock_if_stopped(path: &Path) -> io::Result<Option<impl Sized + use<>>> {
+    // A copy of a directory may lack the file.
+    let lock = match File::open(path.join(LOCK)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+        lock => Some(lock?),
+    };
+    match lock.as_ref().map_or(Ok(()), File::try_lock) {
+        Err(TryLockError::WouldBlock) => Ok(None),
+        Err(TryLockError::Error(error)) => Err(error),
+        Ok(()) => Ok(Some(lock)),
     }
 }
 

@@ -21,6 +21,7 @@ mod prompt;
 mod renewal;
 mod request;
 mod revision_bump;
+mod salvage;
 mod scratch;
 mod service;
 mod settings;

@@ -10,6 +10,7 @@ use super::snapshot::start;
 use crate::cli::inspect;
 use crate::cli::output::{FAILED, USAGE, fail, print};
 use crate::cli::revision_bump::{BumpError, RevisionBump};
+use crate::cli::salvage;
 use crate::core::kv::View;
 use crate::server::embed::initial_cluster::{self, InitialClusterError};
 use crate::server::embed::recover::{
@@ -19,7 +20,7 @@ use crate::server::node::EngineKind;
 use crate::server::node::disk::Directory;
 use crate::server::node::etcd::layout::existing_directory;
 use crate::server::node::metadata::Metadata;
-use crate::server::node::storage::bootstrap::{finish, foreign_file, read_survivor};
+use crate::server::node::storage::bootstrap::{finish, finish_replacement, foreign_file, read_survivor};
 use crate::server::node::storage::engine::start::record_engine;
 use crate::server::node::storage::unfinished::Unfinished;
 
@@ -34,6 +35,9 @@ pub(super) struct Arguments {
     /// Make this member the only member of a new cluster; writes that it has not received are lost
     #[arg(long, required = true)]
     force_new_cluster: bool,
+    /// Use what is intact in a damaged directory, if no other member is left; the writes from the damage on may be lost
+    #[arg(long)]
+    salvage: bool,
     /// A name from which the new cluster's id is derived; the member takes its own name from its settings at its next start
     #[arg(long, default_value = UNNAMED)]
     name: String,
@@ -100,27 +104,40 @@ fn recover(arguments: &Arguments) -> Result<(), CommandError> {
     initial_cluster::check_name(name)?;
     // Locking creates a missing directory and a lock file. A wrong path must get neither, so these checks come first.
     let found = Directory::look_at(path).map_err(CommandError::NoDirectory)?;
-    if let Some(name) = foreign_file(&found)? {
-        return Err(CommandError::ForeignFile(name));
+    match foreign_file(&found) {
+        Ok(Some(name)) => return Err(CommandError::ForeignFile(name)),
+        // This check reads the `member` file. A salvage can do without it, and reports any other failure itself.
+        Err(error) if !arguments.salvage => return Err(error.into()),
+        Ok(None) | Err(_) => {}
     }
     Unfinished::refuse(&found)?;
     if inspect::group_of(path).is_some() {
         return Err(RecoverError::Sharded.into());
     }
     let disk = Directory::take(path)?;
-    finish(&disk)?;
+    let (remains, findings) = if arguments.salvage {
+        finish_replacement(&disk)?;
+        let (remains, findings) = salvage::read(path)?;
+        (remains, Some(findings))
+    } else {
+        finish(&disk)?;
+        (read_survivor(&disk).map_err(unusable)?, None)
+    };
     let kind = inspect::engine(&disk)?;
     let engine = match kind {
         EngineKind::Memory => String::new(),
         engine => format!(" --engine {engine}"),
     };
-    let remains = read_survivor(&disk).map_err(unusable)?;
     let state = bump.apply(&remains.state)?;
     let token = match initial_cluster_token {
         Some(token) => token.clone(),
         None => random_token()?,
     };
     let identity = new_identity(name, &token, &remains)?;
+    if let Some(findings) = &findings {
+        let skipped_revisions = state.position().revision.0 - remains.state.position().revision.0;
+        print(&salvage::describe(&remains, findings, skipped_revisions))?;
+    }
     print(&warning(path.display(), &remains))?;
     if !yes {
         print("\nType yes to continue: ")?;

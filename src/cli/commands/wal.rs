@@ -17,6 +17,7 @@ use crate::cli::inspect::{self, Content, StoreDamage, StoreState, read, retry_un
 use crate::cli::output::entries::describe;
 use crate::cli::output::json::{self, EntryJson};
 use crate::cli::output::{FAILED, USAGE, fail, print};
+use crate::cli::salvage::{self, SalvageJson};
 use crate::core::checkpoint::is_checkpoint;
 use crate::core::raft::{Bytes, Entry, Index, SnapshotMeta, Write};
 use crate::server::node::EngineKind;
@@ -24,7 +25,7 @@ use crate::server::node::disk::Directory;
 use crate::server::node::etcd::layout::existing_directory;
 use crate::server::node::member::{self, Identity, Record};
 use crate::server::node::storage::bootstrap::is_unused;
-use crate::server::node::storage::corruption::{Corruption, Kind, REPLACE};
+use crate::server::node::storage::corruption::{Corruption, Kind, REPLACE_OR_SALVAGE};
 use crate::server::node::storage::unfinished::Unfinished;
 use crate::server::node::storage::wal::{self, Batch, OpenError};
 
@@ -99,6 +100,9 @@ struct FailureJson<'a> {
     reason: String,
     #[serde(flatten)]
     corruption: Option<CorruptionJson<'a>>,
+    /// What `dkv recover --salvage` would keep.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    salvage: Option<SalvageJson>,
 }
 
 #[derive(Serialize)]
@@ -159,7 +163,7 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(Ended::Output(status)) => status,
-        Err(Ended::Refused(error)) => refuse(place, &error),
+        Err(Ended::Refused(error)) => refuse(place, &error, matches!(arguments.command, Command::Verify(_))),
     }
 }
 
@@ -189,7 +193,17 @@ impl From<io::Error> for Ended {
     }
 }
 
-fn refuse(Place { directory, json }: &Place, error: &OpenError) -> ExitCode {
+/// What a salvage would keep. `None` if `dkv recover --salvage` would refuse, which then says why.
+fn try_salvage(path: &Path) -> Option<SalvageJson> {
+    if inspect::group_of(path).is_some() {
+        return None;
+    }
+    let _lock = inspect::lock_if_stopped(path).ok()??;
+    let (survivor, findings) = salvage::read(path).ok()?;
+    Some(SalvageJson::of(&survivor, findings))
+}
+
+fn refuse(Place { directory, json }: &Place, error: &OpenError, tries_salvage: bool) -> ExitCode {
     let place = directory.display();
     if *json {
         let (reason, corruption) = match error {
@@ -198,7 +212,8 @@ fn refuse(Place { directory, json }: &Place, error: &OpenError) -> ExitCode {
             }
             _ => (error.to_string(), None),
         };
-        let object = FailureJson { directory: place.to_string(), sound: false, reason, corruption };
+        let salvage = if tries_salvage { try_salvage(directory) } else { None };
+        let object = FailureJson { directory: place.to_string(), sound: false, reason, corruption, salvage };
         if let Err(ended) = print(&json::line(&object)) {
             return ended;
         }
@@ -225,7 +240,8 @@ fn verify(Place { directory: path, json }: &Place) -> Result<(), Ended> {
     if content.member.is_none() && !is_unused(&disk)? {
         let file = "member".to_owned();
         let reason = member::GONE.to_owned();
-        let damage = Corruption { kind: Kind::Missing, file, offset_bytes: 0, reason, remedy: REPLACE };
+        let damage =
+            Corruption { kind: Kind::Missing, file, offset_bytes: 0, reason, remedy: REPLACE_OR_SALVAGE };
         return Err(OpenError::Damaged(damage).into());
     }
     let unusable = |damage: StoreDamage| io::Error::other(format!("{}. {}", damage.reason, damage.remedy()));

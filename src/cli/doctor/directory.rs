@@ -23,7 +23,7 @@ use crate::server::node::membership::admission::saved_positions;
 use crate::server::node::storage::bootstrap::is_unused;
 use crate::server::node::storage::contents::{Contents, contents};
 use crate::server::node::storage::corruption::{
-    Corruption, DEVICE_FAILED, Kind, REPLACE, mentions, system_remedy,
+    Corruption, DEVICE_FAILED, Kind, REPLACE, REPLACE_OR_SALVAGE, mentions, system_remedy,
 };
 use crate::server::node::storage::unfinished::Unfinished;
 use crate::server::node::storage::wal::{OpenError, SEGMENT_BYTES, Summary};
@@ -176,7 +176,7 @@ pub(super) fn examine(place: &str, findings: &mut Vec<Finding>) -> io::Result<Op
             found = Some((durable, committed));
             // Only a directory that was never used may lack the member file.
             if matches!(record, Ok(None)) && !is_unused(&disk)? {
-                findings.push(Finding::new(place, Problem::DamagedBytes, member::GONE, REPLACE));
+                findings.push(Finding::new(place, Problem::DamagedBytes, member::GONE, REPLACE_OR_SALVAGE));
             }
             findings.extend(torn_tail(place, &log));
         }
@@ -254,7 +254,7 @@ fn unreadable_file(place: &str, error: &io::Error) -> Finding {
 /// The finding for a directory without a log. Only a member file shows that it once had one.
 fn missing_log(place: &str, has_member_file: bool) -> Finding {
     if has_member_file {
-        Finding::new(place, Problem::MissingSegment, "the write-ahead log is missing", REPLACE)
+        Finding::new(place, Problem::MissingSegment, "the write-ahead log is missing", REPLACE_OR_SALVAGE)
     } else {
         Finding::new(
             place,

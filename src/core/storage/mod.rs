@@ -12,6 +12,7 @@
 //! | [`copier`] | when a copy of the leader's store counts as durable, and when it is discarded |
 //! | [`conversion`] | whether the disk has space to convert a store |
 //! | [`archive`] | which log segments are kept, and which of their entries are served |
+//! | `salvage` | which entries of a damaged log continue a committed state |
 //! | [`backups`] | when a backup is due, and which ones are deleted |
 
 pub(crate) mod archive;
@@ -20,4 +21,6 @@ pub mod conversion;
 pub mod copier;
 pub mod directory;
 pub mod flusher;
+#[cfg(feature = "server")]
+pub(crate) mod salvage;
 pub mod store;

@@ -132,7 +132,8 @@ pub(crate) enum ServeError {
     UnfinishedJoin(PathBuf),
     #[error(
         "{} has a log, but the file `member` is missing, so the log may belong to another cluster. Put that file \
-         back. Otherwise start with an empty directory and --replace",
+         back. Otherwise start with an empty directory and --replace. If no other member is left, run \
+         `dkv recover --force-new-cluster --salvage`",
         .0.display()
     )]
     UnknownLog(PathBuf),

@@ -11,7 +11,12 @@ use crate::server::node::member::Identity;
 use crate::server::node::storage::bootstrap::{BEFORE, NewMember, Survivor, random_ids, replace};
 use crate::server::node::storage::corruption::{Corruption, Kind};
 use crate::server::node::storage::layout::{MEMBER, token_of_file};
+use crate::server::node::storage::salvage::UNKNOWN;
 use crate::server::node::storage::wal::{OpenError, SEGMENT_BYTES};
+
+/// What to do if a survivor's log is damaged.
+const OTHER_SOURCES: &str = "Use the directory of another member, or a backup with `dkv snapshot restore`. If neither is \
+     left, `dkv recover --force-new-cluster --salvage` keeps what precedes the damage";
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RecoverError {
@@ -24,9 +29,10 @@ pub(crate) enum RecoverError {
     SameClusterId,
     #[error("cannot create {} for the old files: {source}. If an earlier recovery created it, move it away", path.display())]
     Archive { path: PathBuf, source: io::Error },
-    #[error("{} is corrupt at byte {}: {}. Nothing was changed. Use the directory of another member, or a backup \
-             with `dkv snapshot restore`", .0.file, .0.offset_bytes, .0.reason)]
+    #[error("{} is corrupt at byte {}: {}. Nothing was changed. {OTHER_SOURCES}", .0.file, .0.offset_bytes, .0.reason)]
     Corrupt(#[source] Corruption),
+    #[error("no write-ahead log found. Nothing was changed. {OTHER_SOURCES}")]
+    NoLog,
     #[error(transparent)]
     Io(#[from] io::Error),
 }
@@ -109,6 +115,7 @@ pub(crate) fn unusable(error: io::Error) -> RecoverError {
         Some(OpenError::Damaged(damage)) if damage.kind != Kind::OtherVersion => {
             RecoverError::Corrupt(damage.clone())
         }
+        Some(OpenError::Missing) => RecoverError::NoLog,
         _ => RecoverError::Io(error),
     }
 }
@@ -116,19 +123,25 @@ pub(crate) fn unusable(error: io::Error) -> RecoverError {
 /// Tells the operator what the recovery may lose.
 pub(crate) fn warning(place: impl std::fmt::Display, remains: &Survivor) -> String {
     let Survivor { identity, configuration, committed, last, lost, .. } = remains;
-    let mut text = format!(
-        "{place} belongs to member {:x} of cluster {:016x} (members {configuration}).\n\n\
-         Warning: every write after entry {last} will be lost, even if it was acknowledged. If several \
-         data directories survive, `dkv doctor DIRECTORY…` shows which has the most up-to-date log.\n",
-        identity.member, identity.cluster
-    );
     let id = &identity.member;
-    if !configuration.contains(*id) {
+    let owner = if *identity == UNKNOWN {
+        "an unknown member".to_owned()
+    } else {
+        format!("member {id:x} of cluster {:016x}", identity.cluster)
+    };
+    let mut text = format!(
+        "{place} belongs to {owner} (members {configuration}).\n\n\
+         Warning: every write after entry {last} will be lost, even if it was acknowledged. If several \
+         data directories survive, `dkv doctor DIRECTORY…` shows which has the most up-to-date log.\n"
+    );
+    // A salvage may find no `member` file, or no configuration.
+    let is_role_known = *identity != UNKNOWN && configuration.members().next().is_some();
+    if is_role_known && !configuration.contains(*id) {
         text.push_str(
             "Warning: this member was removed from the cluster and received no writes after that. Use \
              another member's directory if one survives.\n",
         );
-    } else if !configuration.is_voter(*id) {
+    } else if is_role_known && !configuration.is_voter(*id) {
         text.push_str(
             "Warning: this member is a learner and may be missing many committed writes. Use a voter's \
              directory if one survives.\n",

@@ -12,5 +12,6 @@ mod logins;
 mod operators;
 mod repair_commands;
 mod restore;
+mod salvage;
 mod settings;
 mod shard_commands;

@@ -48,7 +48,7 @@ use super::recorder::{Recorder, now_us};
 use super::runtime::random;
 use super::settings::{Extras, Settings};
 use super::storage::applied_hint::{self, AppliedHint};
-use super::storage::corruption::REPLACE;
+use super::storage::corruption::REPLACE_OR_SALVAGE;
 use super::storage::disk::Disk;
 use super::storage::disk::any::AnyDisk;
 use super::storage::engine::{Monitor, Replayed, Stores, replay_log};
@@ -120,7 +120,9 @@ pub(crate) fn open_log<D: Disk>(
         }
         Err(OpenError::Missing) => {
             let genesis = genesis(!is_new, settings.is_founder, settings.members.keys().copied())
-                .ok_or_else(|| io::Error::other(format!("the write-ahead log is missing. {REPLACE}")))?;
+                .ok_or_else(|| {
+                    io::Error::other(format!("the write-ahead log is missing. {REPLACE_OR_SALVAGE}"))
+                })?;
             let wal = Wal::create(Arc::clone(directory), random()?, &genesis, settings.segment_bytes)?;
             Ok((wal, genesis))
         }

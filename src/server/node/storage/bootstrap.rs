@@ -15,8 +15,6 @@
 //! before-recovery/…            recovered-member recovered-snapshot-… recovered           old files archived
 //! before-recovery/…            member snapshot-… log-1
 //! ```
-//!
-//! Left out: recovery from a corrupt log.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::io;
@@ -25,13 +23,14 @@ use std::sync::Arc;
 use crate::core::apply::replay;
 use crate::core::kv::View;
 use crate::core::machine::{Meta, Shipped, write_snapshot};
-use crate::core::raft::{Configuration, Durable, EntryId, HardState, NodeId, Payload, SnapshotMeta};
+use crate::core::raft::{Bytes, Configuration, Durable, EntryId, HardState, NodeId, Payload, SnapshotMeta};
 use crate::core::state_machine::StateMachine;
 use crate::core::storage::directory;
 use crate::server::node::error::ServerError;
 use crate::server::node::runtime::random;
 use crate::server::node::storage::applied_hint;
 use crate::server::node::storage::contents::{Contents, contents, magic, remove_member_files};
+use crate::server::node::storage::corruption::PUT_BACK;
 use crate::server::node::storage::disk::Disk;
 use crate::server::node::storage::engine::{SharedEngine, start};
 use crate::server::node::storage::layout::{self, MEMBER, RESTORING, is_member_file, segment_name};
@@ -309,31 +308,48 @@ pub struct Survivor {
 pub fn read_survivor<D: Disk>(disk: &D) -> io::Result<Survivor> {
     Unfinished::refuse(disk)?;
     let Some(Record { identity, .. }) = Record::read(disk)? else {
-        let reason = "not a data directory: the file `member` is missing";
+        let has_log = disk.names()?.iter().any(|name| layout::segment_number(name).is_some());
+        let reason = if has_log {
+            format!("the file `member` is missing. {PUT_BACK}")
+        } else {
+            "not a data directory: the file `member` is missing".to_owned()
+        };
         return Err(io::Error::new(io::ErrorKind::NotFound, reason));
     };
     let hint = applied_hint::Found::read(disk);
     let (summary, durable) = inspect(disk, |_| ()).map_err(io::Error::other)?;
     let known = hint.in_log(summary.log);
-    let mut store = StateMachine::<_>::open(start::inspect(disk, summary.log, &durable)?);
-    let mut configuration = replay(&mut store, &durable, known, |_| Ok::<_, ServerError>(()))?.configuration;
-    let committed = store.applied();
+    Survivor::after_log(identity, start::inspect(disk, summary.log, &durable)?, &durable, known)
+}
 
-    // The lost members may have committed and acknowledged any later entry, so the recovery keeps them all.
-    for entry in durable.entries.iter().filter(|entry| entry.id.index > committed.index) {
-        if let Payload::Configuration(later) = &entry.payload {
-            configuration.clone_from(later);
+impl Survivor {
+    /// Applies every entry of `log` that follows `state`. The entry `known` is committed.
+    pub(super) fn after_log(
+        identity: Identity,
+        state: SharedEngine,
+        log: &Durable<Bytes>,
+        known: EntryId,
+    ) -> io::Result<Survivor> {
+        let mut store = StateMachine::<_>::open(state);
+        let mut configuration = replay(&mut store, log, known, |_| Ok::<_, ServerError>(()))?.configuration;
+        let committed = store.applied();
+
+        // The lost members may have committed and acknowledged any later entry, so the recovery keeps them all.
+        for entry in log.entries.iter().filter(|entry| entry.id.index > committed.index) {
+            if let Payload::Configuration(later) = &entry.payload {
+                configuration.clone_from(later);
+            }
+            store.apply(entry).map_err(io::Error::other)?;
         }
-        store.apply(entry).map_err(io::Error::other)?;
+        Ok(Survivor {
+            identity,
+            configuration,
+            committed,
+            last: log.last(),
+            lost: if log.covers(known) { None } else { Some(known) },
+            state: store.engine().clone(),
+        })
     }
-    Ok(Survivor {
-        identity,
-        configuration,
-        committed,
-        last: durable.last(),
-        lost: if durable.covers(known) { None } else { Some(known) },
-        state: store.engine().clone(),
-    })
 }
 
 #[cfg(test)]
@@ -341,7 +357,7 @@ mod tests {
     use super::*;
     use crate::core::codec::to_bytes;
     use crate::core::kv::{Command, Op};
-    use crate::core::raft::{Bytes, Entry, Index, Term, Write};
+    use crate::core::raft::{Entry, Index, Term, Write};
     use crate::core::random::Random;
     use crate::server::node::storage::disk::simulated::{Fault, SimulatedDisk};
 

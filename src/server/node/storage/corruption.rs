@@ -9,13 +9,22 @@ use nix::errno::Errno;
 pub const REPLACE: &str = "This member may have lost votes or acknowledged entries: \
      start it with --replace and an empty data directory";
 
+/// The same if its own files are damaged.
+pub(crate) const REPLACE_OR_SALVAGE: &str = "This member may have lost votes or acknowledged entries: \
+     start it with --replace and an empty data directory. If no other member is left, \
+     `dkv recover --force-new-cluster --salvage` keeps what precedes the damage";
+
 /// The remedy for a log that has lost its end.
 pub(crate) const GO_ON_WITHOUT: &str = "This member has lost entries: start it with --replace and an empty data directory. \
-     If no other member is left, `dkv recover` starts a new cluster from the remaining data";
+     If no other member is left, `dkv recover --force-new-cluster --salvage` starts a new cluster from the remaining data";
 
 /// The remedy for a file whose content exists nowhere else in the directory.
-pub(crate) const PUT_BACK: &str =
-    "Restore a copy of the file, or start this member with --replace and an empty data directory";
+pub(crate) const PUT_BACK: &str = "Restore a copy of the file, or start this member with --replace and an empty data \
+     directory. If no other member is left, `dkv recover --force-new-cluster --salvage` keeps what is intact";
+
+/// The remedy for a store that the log cannot rebuild.
+pub(crate) const REPLACE_STORE: &str = "Start this member with --replace and an empty data directory. If no other member \
+     is left, restore a backup, or try `dkv recover --force-new-cluster --salvage`";
 
 /// The remedy for a file of a later version.
 pub(crate) const USE_ITS_VERSION: &str = "Use the version of dkv that wrote it, or a later one";
@@ -117,6 +126,46 @@ impl std::error::Error for Corruption {}
 impl From<Corruption> for io::Error {
     fn from(damage: Corruption) -> io::Error {
         io::Error::new(io::ErrorKind::InvalidData, damage)
+    }
+}
+
+/// A part of a directory that a salvage cannot use.
+#[derive(Clone, Debug, serde::Serialize)]
+pub(crate) struct Damage {
+    pub(crate) file: String,
+    pub(crate) offset_bytes: u64,
+    /// The size of the part if it is one of the log's batches, and otherwise 0.
+    pub(crate) length_bytes: u64,
+    pub(crate) reason: String,
+}
+
+impl Damage {
+    pub(crate) fn of_file(file: String, reason: &str) -> Damage {
+        Damage { file, offset_bytes: 0, length_bytes: 0, reason: reason.to_owned() }
+    }
+
+    /// The damage that this error of a file shows.
+    ///
+    /// # Errors
+    /// The cause lies outside the file, which may be intact. Doing without it could lose data for no reason.
+    pub(crate) fn of_error(file: &str, error: io::Error) -> io::Result<Damage> {
+        let reason = error.to_string();
+        if system_remedy(&reason).is_some() || error.kind() == io::ErrorKind::WouldBlock {
+            return Err(io::Error::new(error.kind(), format!("cannot read {file}: {reason}")));
+        }
+        Ok(Damage::of_file(file.to_owned(), &reason))
+    }
+}
+
+impl From<Corruption> for Damage {
+    fn from(Corruption { file, offset_bytes, reason, .. }: Corruption) -> Damage {
+        Damage { file, offset_bytes, length_bytes: 0, reason }
+    }
+}
+
+impl fmt::Display for Damage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} (byte {}): {}", self.file, self.offset_bytes, self.reason)
     }
 }
 

@@ -14,6 +14,7 @@ pub mod member_file;
 pub(crate) mod preallocator;
 pub(crate) mod pulse;
 pub(crate) mod restore;
+pub(crate) mod salvage;
 pub mod snapshots;
 pub(crate) mod two_slot;
 pub(crate) mod unfinished;

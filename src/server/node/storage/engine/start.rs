@@ -15,7 +15,9 @@ use crate::core::raft::{Bytes, Durable, Index, SnapshotMeta};
 use crate::core::storage::store::{self, Engine, Header, Listed, Opened, Problem, Refusal, Search};
 use crate::server::node::error::ServerError;
 use crate::server::node::storage::backup;
-use crate::server::node::storage::corruption::{DEVICE_FAILED, GO_ON_WITHOUT, mentions, system_remedy};
+use crate::server::node::storage::corruption::{
+    DEVICE_FAILED, GO_ON_WITHOUT, REPLACE_STORE, mentions, system_remedy,
+};
 use crate::server::node::storage::disk::any::AnyDisk;
 use crate::server::node::storage::disk::{Directory, Disk, DiskFile, is_full, sync_tree};
 use crate::server::node::storage::layout::{
@@ -198,7 +200,7 @@ fn describe(problems: &[Problem<Name, ServerError>]) -> String {
 /// The error if a checkpoint has no store.
 fn missing(problems: &[Problem<Name, ServerError>], checkpoint: &SnapshotMeta) -> io::Error {
     let cause = if problems.is_empty() { "the store is missing".to_owned() } else { describe(problems) };
-    let remedy = system_remedy(&cause).unwrap_or(REMEDY);
+    let remedy = system_remedy(&cause).unwrap_or(REPLACE_STORE);
     let reason = format!(
         "{cause}. The log cannot rebuild it, because it starts after entry {}. Nothing was changed. {remedy}",
         checkpoint.last
@@ -208,7 +210,7 @@ fn missing(problems: &[Problem<Name, ServerError>], checkpoint: &SnapshotMeta) -
 
 /// The message of an error without the remedy.
 pub(crate) fn cause(error: &io::Error) -> String {
-    let message = error.to_string();
+    let message = error.to_string().replace(&format!(". {REPLACE_STORE}"), "");
     message.replace(&format!(". {}", system_remedy(&message).unwrap_or(REMEDY)), "")
 }
 
@@ -334,4 +336,15 @@ pub(crate) fn inspect_store(
         None if is_damaged => Err(io::Error::other(describe(&problems))),
         chosen => Ok(chosen.map(|chosen| chosen.store.engine)),
     }
+}
+
+/// Opens the store with this name for a tool, unless it is incomplete. The member must not be running.
+pub(crate) fn inspect_named(
+    disk: &AnyDisk,
+    log_id: u64,
+    name: &str,
+) -> io::Result<Option<(SharedEngine, Header)>> {
+    let stores = Arc::new(Stores::new(disk.clone(), Options::new(EngineKind::Redb), log_id)?.read_only());
+    let opened = Files(&stores).try_open(&Name(name.to_owned()))?;
+    Ok(opened.map(|(found, header)| (found.engine, header)))
 }

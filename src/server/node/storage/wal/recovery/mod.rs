@@ -2,6 +2,8 @@
 //!
 //! The log's *base* is its state after the writes so far, except for the entries.
 
+mod scan;
+
 use std::collections::VecDeque;
 use std::fmt;
 use std::io;
@@ -12,7 +14,7 @@ use super::segment::{
 use super::{Base, Segment};
 use crate::core::codec::{DecodeError, Reader, Wire, from_bytes};
 use crate::core::raft::{Bytes, Durable, EntryId, HardState, SnapshotMeta, Write};
-use crate::server::node::storage::corruption::{Corruption, Kind, REPLACE, USE_ITS_VERSION};
+use crate::server::node::storage::corruption::{Corruption, Kind, REPLACE_OR_SALVAGE, USE_ITS_VERSION};
 use crate::server::node::storage::disk::{Disk, DiskFile};
 use crate::server::node::storage::layout::{segment_name, segment_number};
 
@@ -157,14 +159,12 @@ fn read_file(disk: &impl Disk, number: u64) -> Result<Vec<u8>, OpenError> {
     let mut bytes = vec![0; length];
     file.read_at(0, &mut bytes)?;
     let Some(version) = Header::other_version(&bytes) else { return Ok(bytes) };
+    Err(OpenError::Damaged(other_version(name, &version)))
+}
+
+fn other_version(file: String, version: &str) -> Corruption {
     let reason = format!("unsupported log format version {version}");
-    Err(OpenError::Damaged(Corruption {
-        kind: Kind::OtherVersion,
-        file: name,
-        offset_bytes: 0,
-        reason,
-        remedy: USE_ITS_VERSION,
-    }))
+    Corruption { kind: Kind::OtherVersion, file, offset_bytes: 0, reason, remedy: USE_ITS_VERSION }
 }
 
 /// A corruption within one segment.
@@ -178,7 +178,13 @@ impl Defect {
     fn in_segment(self, number: u64) -> OpenError {
         let Defect { offset, kind, reason } = self;
         let file = segment_name(number);
-        OpenError::Damaged(Corruption { kind, file, offset_bytes: offset as u64, reason, remedy: REPLACE })
+        OpenError::Damaged(Corruption {
+            kind,
+            file,
+            offset_bytes: offset as u64,
+            reason,
+            remedy: REPLACE_OR_SALVAGE,
+        })
     }
 }
 
