@@ -15,6 +15,7 @@ use rcgen::{
     BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
 };
 
+use crate::server::node::storage::files::sync_path;
 use crate::server::tls::{certificate_parameters, is_same_authority, read_pem};
 
 /// The file stems of the CA and of the clients. No member can have these names.
@@ -105,11 +106,22 @@ pub(crate) fn make(directory: &Path, members: &[Holder], days: u32) -> Result<()
         issued.push(issue(&issuer, CLIENTS, &[], &[ClientAuth], days)?);
     }
     fs::create_dir_all(directory).map_err(|source| Error::Io { path: directory.to_owned(), source })?;
-    for Issued { name, key, certificate } in issued {
-        write(&file(directory, &name, "key"), &key, 0o600)?;
-        write(&file(directory, &name, "crt"), &certificate, 0o644)?;
+    let mut created = Vec::new();
+    let written = write_all(directory, &issued, &mut created);
+    if written.is_err() {
+        // No file is overwritten, so an incomplete one would make every later attempt fail.
+        created.iter().for_each(|path| drop(fs::remove_file(path)));
     }
-    Ok(())
+    written
+}
+
+/// Durably writes the files, and adds each to `created`.
+fn write_all(directory: &Path, issued: &[Issued], created: &mut Vec<PathBuf>) -> Result<(), Error> {
+    for Issued { name, key, certificate } in issued {
+        write(&file(directory, name, "key"), key, 0o600, created)?;
+        write(&file(directory, name, "crt"), certificate, 0o644, created)?;
+    }
+    sync_path(directory).map_err(|source| Error::Io { path: directory.to_owned(), source })
 }
 
 /// A certificate and its key, in PEM.
@@ -168,9 +180,10 @@ fn issue(
     Ok(Issued::new(name, &key, &certificate))
 }
 
-/// Writes a new file. Fails if it exists.
-fn write(path: &Path, content: &str, mode: u32) -> Result<(), Error> {
-    let file = OpenOptions::new().write(true).create_new(true).mode(mode).open(path);
-    let written = file.and_then(|mut file| file.write_all(content.as_bytes()));
-    written.map_err(|source| Error::Io { path: path.to_owned(), source })
+/// Writes and syncs a new file. Fails if it exists.
+fn write(path: &Path, content: &str, mode: u32, created: &mut Vec<PathBuf>) -> Result<(), Error> {
+    let failed = |source| Error::Io { path: path.to_owned(), source };
+    let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(path).map_err(failed)?;
+    created.push(path.to_owned());
+    file.write_all(content.as_bytes()).and_then(|()| file.sync_all()).map_err(failed)
 }

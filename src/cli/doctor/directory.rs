@@ -131,8 +131,13 @@ fn common_cluster(all: &[DataDirectory]) -> Option<u64> {
 /// The finding for a converted data directory of etcd from which its member would not start.
 pub(super) fn changed_etcd_files(place: &str) -> Option<Finding> {
     let is_converted = existing_directory(place.into()) != Path::new(place);
-    if !is_converted || matches!(compare_etcd(Path::new(place)), Ok(Comparison::Same | Comparison::Copied)) {
+    if !is_converted {
         return None;
+    }
+    match compare_etcd(Path::new(place)) {
+        Ok(Comparison::Same | Comparison::Copied) => return None,
+        Ok(Comparison::Changed | Comparison::Removed) => {}
+        Err(error) => return Some(unreadable_file(place, &error)),
     }
     let reason = "etcd's files were changed or removed after dkv converted them";
     let remedy = "Start the member. It refuses, and prints the commands that choose which data counts";

@@ -6,10 +6,11 @@ use std::{fs, io};
 use super::initial_cluster;
 use super::stored_peers::StoredPeers;
 use crate::server::node::SharedEngine;
-use crate::server::node::disk::{Directory, Disk};
+use crate::server::node::disk::{Directory, Disk, sync_parent};
 use crate::server::node::member::Identity;
 use crate::server::node::storage::bootstrap::{BEFORE, NewMember, Survivor, random_ids, replace};
 use crate::server::node::storage::corruption::{Corruption, Kind};
+use crate::server::node::storage::files::in_file;
 use crate::server::node::storage::layout::{MEMBER, token_of_file};
 use crate::server::node::storage::salvage::UNKNOWN;
 use crate::server::node::storage::wal::{OpenError, SEGMENT_BYTES};
@@ -67,7 +68,7 @@ fn keep_earlier_archive(path: &Path) -> io::Result<()> {
     let mut numbered = (1..=u32::MAX).map(|number| path.join(format!("{BEFORE}-{number}")));
     let free = numbered.find(|path| !path.exists()).ok_or(io::ErrorKind::AlreadyExists)?;
     tracing::warn!("moving the files of an earlier recovery to {}", free.display());
-    fs::rename(archive, free)
+    fs::rename(&archive, free).map_err(in_file(&archive))
 }
 
 pub(crate) fn random_token() -> io::Result<String> {
@@ -101,6 +102,7 @@ pub(crate) fn archive_and_replace(
     // The operator's configuration keeps its token, so both the new cluster and the old one go by it.
     for name in disk.names()?.iter().filter(|name| token_of_file(name).is_some()) {
         disk.create(&format!("{BEFORE}/{name}"))?;
+        sync_parent(&kept.join(name)).map_err(in_file(&kept))?;
     }
     // The archive is a data directory too, and must start without flags as the old one did.
     if let Some(peers) = StoredPeers::read(path) {

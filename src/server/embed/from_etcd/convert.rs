@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io;
+use std::path::Path;
 
 use xxhash_rust::xxh3::Xxh3;
 
@@ -11,12 +12,14 @@ use crate::core::machine::{Meta, Shipped, write_snapshot};
 use crate::server::node::SharedEngine;
 use crate::server::node::backup::{Progress, throttled};
 use crate::server::node::disk::Directory;
+use crate::server::node::etcd::layout::DATABASE;
 use crate::server::node::etcd::scratch::Scratch;
 use crate::server::node::etcd::snapshot;
 use crate::server::node::etcd::source::Cluster;
 use crate::server::node::member::{self, Record};
 use crate::server::node::metadata::Metadata;
 use crate::server::node::storage::bootstrap::{NewMember, create_member_with, random_ids};
+use crate::server::node::storage::files::in_file;
 use crate::server::node::storage::snapshots::CHUNK_BYTES;
 use crate::server::node::storage::wal::SEGMENT_BYTES;
 
@@ -44,9 +47,10 @@ impl Conversion<'_> {
         );
         let passes: [Progress<'_>; 2] =
             [&mut progress("reading the revisions"), &mut progress("attaching keys to leases")];
-        let scratch = Scratch::create(own)?;
+        let scratch = Scratch::create(own).map_err(in_file(own))?;
         let converted =
-            snapshot::convert(self.database, scratch, extras.engine.cache_bytes, passes, self.check_running)?;
+            snapshot::convert(self.database, scratch, extras.engine.cache_bytes, passes, self.check_running)
+                .map_err(in_file(Path::new(DATABASE)))?;
         let state = self.with_cluster(converted.view().for_new_cluster())?;
 
         // Such a member would run out of memory at each start.

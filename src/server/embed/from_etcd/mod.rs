@@ -2,7 +2,7 @@
 //!
 //! | step | a start after a crash there |
 //! |---|---|
-//! | Read etcd's files, and [decide](Source::decide) whether they are safe to continue from. | repeats it |
+//! | Sync and read etcd's files, and [decide](Source::decide) whether they are safe to continue from. | repeats it |
 //! | Create `dkv/.converting`, and then the member's files. | removes those files, and begins again |
 //! | Rename `.converting` to `.from-etcd`. This is the commit point. | keeps the member |
 //! | Write the notice beside etcd's files. | writes it |
@@ -33,6 +33,7 @@ use crate::server::node::etcd::scratch;
 use crate::server::node::etcd::source::{Cluster, Source};
 use crate::server::node::server::Extras;
 use crate::server::node::storage::contents::{Contents, contents, remove_member_files};
+use crate::server::node::storage::files::in_file;
 use crate::server::node::storage::layout::CONVERTING;
 use crate::server::threads;
 
@@ -120,12 +121,13 @@ impl Start {
         let notice = self.data.join(NOTICE);
         let is_converted = self.own.join(FINGERPRINT).exists();
         if layout::needs_placeholder(&self.data) {
-            layout::create_placeholder(&self.data)?;
+            layout::create_placeholder(&self.data).map_err(in_file(&self.data.join("member")))?;
             if is_converted {
                 self.accept_database()?;
             }
         }
         let database = open_database(&self.data)?;
+        layout::sync_compared(&self.data)?;
         if is_converted {
             self.check_unchanged()?;
         } else if notice.exists() {
@@ -142,7 +144,7 @@ impl Start {
                 self.own.display()
             );
             if !notice.metadata().is_ok_and(|found| found.len() > 0) {
-                write_notice(&notice)?;
+                write_notice(&notice).map_err(in_file(&notice))?;
             }
         }
         Ok(())
@@ -160,14 +162,16 @@ impl Start {
 
     /// Records etcd's database as the one that later starts expect.
     fn accept_database(&self) -> io::Result<()> {
-        let fingerprint = Fingerprint::of(&File::open(self.data.join(DATABASE))?)?;
+        let path = self.data.join(DATABASE);
+        let fingerprint =
+            File::open(&path).and_then(|file| Fingerprint::of(&file)).map_err(in_file(&path))?;
         record(&Directory::take(&self.own)?, ".from-etcd-writing", fingerprint)
     }
 
     fn convert(&self, database: Option<&File>, check_running: CheckRunning<'_>) -> Result<(), FromEtcdError> {
         // This comes first, so that a refusal leaves nothing behind.
         let cluster = self.decide(database)?;
-        let fingerprint = database.map(Fingerprint::of).transpose()?.unwrap_or_default();
+        let fingerprint = database.map(Fingerprint::of).transpose().map_err(in_file(Path::new(DATABASE)))?;
 
         let disk = Directory::take(&self.own)?;
         if self.own.join(CONVERTING).exists() {
@@ -185,7 +189,7 @@ impl Start {
             // The files of a failed attempt may have filled the disk. The next start would remove them too.
             conversion.run(&disk).inspect_err(|_| drop(remove_member_files(&disk)))?;
         }
-        Ok(record(&disk, CONVERTING, fingerprint)?)
+        Ok(record(&disk, CONVERTING, fingerprint.unwrap_or_default())?)
     }
 
     /// The cluster to continue and its database, unless this member is new.
@@ -222,20 +226,20 @@ fn open_database(data: &Path) -> Result<Option<File>, FromEtcdError> {
     let file = match File::open(data.join(DATABASE)) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(io::Error::new(error.kind(), format!("{DATABASE}: {error}")).into()),
+        Err(error) => return Err(in_file(Path::new(DATABASE))(error).into()),
     };
     match file.try_lock_shared() {
         Ok(()) => Ok(Some(file)),
         Err(TryLockError::WouldBlock) => Err(FromEtcdError::EtcdRuns),
-        Err(TryLockError::Error(error)) => Err(error.into()),
+        Err(TryLockError::Error(error)) => Err(in_file(Path::new(DATABASE))(error).into()),
     }
 }
 
 /// Records a fingerprint atomically, through the file `staged`. That file exists at all times until it is renamed.
 fn record(disk: &Directory, staged: &str, fingerprint: Fingerprint) -> io::Result<()> {
     let path = disk.path().expect("a directory has a path").join(staged);
-    fingerprint.write(File::create(&path)?)?;
-    fs::rename(&path, path.with_file_name(FINGERPRINT))?;
+    File::create(&path).and_then(|file| fingerprint.write(file)).map_err(in_file(&path))?;
+    fs::rename(&path, path.with_file_name(FINGERPRINT)).map_err(in_file(&path))?;
     disk.sync_names()
 }
 

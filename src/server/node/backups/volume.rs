@@ -16,6 +16,7 @@ use super::{STOP_POLL, stopping};
 use crate::server::node::storage::disk::{
     access_remedy, create_directory_for_owner, create_for_owner, require_space, sync_parent,
 };
+use crate::server::node::storage::files::in_file;
 use crate::server::node::storage::snapshots::{CHUNK_BYTES, Put};
 use crate::server::threads;
 
@@ -98,7 +99,7 @@ impl Volume {
     }
 
     pub(super) fn remove(&self, name: &str) -> io::Result<()> {
-        self.call(name, |path| fs::remove_file(path))
+        self.call(name, |path| fs::remove_file(path).map_err(in_file(path)))
     }
 
     /// Stores what `write` produces, and returns its length.
@@ -120,7 +121,8 @@ impl Volume {
         });
         let is_shared = device.map_err(explain)? == data_directory.metadata()?.dev();
         let unfinished = format!("{name}{UNFINISHED}");
-        let file = self.call(&unfinished, create_for_owner).map_err(explain)?;
+        let file =
+            self.call(&unfinished, |path| create_for_owner(path).map_err(in_file(path))).map_err(explain)?;
 
         // Even closing a file can hang. So each call takes the file along, and one that fails does not return it.
         let mut open = Some(Writer { file, is_shared, length_bytes: 0, synced_bytes: 0 });
@@ -135,11 +137,12 @@ impl Volume {
         };
         let finished = self.path.join(name);
         self.call(&unfinished, move |path| {
-            if let Err(error) = written.and_then(|()| writer.publish(path, &finished)) {
+            if let Err(error) = written.and_then(|()| writer.publish(path, &finished).map_err(in_file(path)))
+            {
                 drop(fs::remove_file(path));
                 return Err(error);
             }
-            sync_parent(&finished)?;
+            sync_parent(&finished).map_err(in_file(&finished))?;
             Ok(writer.length_bytes)
         })
     }
@@ -157,7 +160,7 @@ struct Writer {
 impl Writer {
     /// Removes the file if the chunk cannot be written.
     fn append(mut self, path: &Path, chunk: &[u8]) -> io::Result<Writer> {
-        self.write(path, chunk).inspect_err(|_| drop(fs::remove_file(path)))?;
+        self.write(path, chunk).inspect_err(|_| drop(fs::remove_file(path))).map_err(in_file(path))?;
         Ok(self)
     }
 

@@ -18,6 +18,7 @@ use super::{export, wal};
 use crate::server::node::disk::{
     CONVERTED, create_directory_for_owner, create_for_owner, is_etcd_directory, sync_parent,
 };
+use crate::server::node::storage::files::{in_file, sync_path};
 use crate::server::node::storage::layout::{LOCK, MEMBER};
 
 pub(crate) const DATABASE: &str = "member/snap/db";
@@ -99,14 +100,30 @@ pub(crate) enum Comparison {
 /// Compares etcd's database in a converted data directory with its fingerprint.
 pub(crate) fn compare(data: &Path) -> io::Result<Comparison> {
     let path = data.join(DATABASE);
-    if !path.try_exists()? {
+    if !path.try_exists().map_err(in_file(&path))? {
         return Ok(if data.join(NOTICE).exists() { Comparison::Removed } else { Comparison::Same });
     }
-    let database = File::open(path)?;
-    // Only a database with valid meta pages has a fingerprint, and the conversion fails without one. So a file that has
-    // none is not the database that was converted.
-    let Ok(fingerprint) = Fingerprint::of(&database) else { return Ok(Comparison::Changed) };
-    fingerprint.compare(&File::open(data.join(CONVERTED).join(FINGERPRINT))?)
+    let fingerprint = match File::open(&path).and_then(|database| Fingerprint::of(&database)) {
+        Ok(fingerprint) => fingerprint,
+        // The system has failed to read the file, which says nothing about its content.
+        Err(error) if error.raw_os_error().is_some() => return Err(in_file(&path)(error)),
+        // Only a database with valid meta pages has a fingerprint, and the conversion fails without one. So a file that
+        // has none is not the database that was converted.
+        Err(_) => return Ok(Comparison::Changed),
+    };
+    let recorded = data.join(CONVERTED).join(FINGERPRINT);
+    File::open(&recorded).and_then(|file| fingerprint.compare(&file)).map_err(in_file(&recorded))
+}
+
+/// Makes the files durable that [`compare`] reads. They may be a fresh copy that is only in the page cache. A power
+/// failure would then change them, and the member would refuse to start after it has acknowledged writes.
+pub(crate) fn sync_compared(data: &Path) -> io::Result<()> {
+    for path in [data.join(DATABASE), data.join(CONVERTED).join(FINGERPRINT)] {
+        if path.try_exists().map_err(in_file(&path))? {
+            sync_path(&path)?;
+        }
+    }
+    Ok(())
 }
 
 /// Whether a file is etcd's database in a directory that dkv has converted.
@@ -152,4 +169,29 @@ impl Fingerprint {
 
 fn modified_seconds(file: &File) -> io::Result<u64> {
     Ok(file.metadata()?.modified()?.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_that_cannot_be_read_is_named_and_does_not_count_as_changed() {
+        let data = Scratch::create(&std::env::temp_dir()).expect("the directory is writable");
+        create_placeholder(&data.path).expect("the directory is writable");
+        fs::create_dir(data.path.join(CONVERTED)).expect("the directory is writable");
+        fs::write(data.path.join(CONVERTED).join(FINGERPRINT), "{").expect("the directory is writable");
+        let error = compare(&data.path).expect_err("the fingerprint is corrupt").to_string();
+        assert!(error.contains(FINGERPRINT), "{error}");
+
+        // A directory can be opened, but not read. Its entries make it as long as a meta page.
+        let database = data.path.join(DATABASE);
+        fs::remove_file(&database).expect("the directory is writable");
+        fs::create_dir_all(database.join("entry".repeat(50))).expect("the directory is writable");
+        for number in 0..8 {
+            fs::write(database.join(number.to_string()), "").expect("the directory is writable");
+        }
+        let error = compare(&data.path).expect_err("the database cannot be read").to_string();
+        assert!(error.contains(DATABASE), "{error}");
+    }
 }

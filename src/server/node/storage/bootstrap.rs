@@ -5,9 +5,9 @@
 //!
 //! [`create_member`] fills an empty directory, which is marked as an unfinished restore meanwhile.
 //!
-//! [`replace`] atomically replaces an existing member. It stages the new files under
-//! the prefix `recovered-`, and the staged log is the commit point. A crash before that point leaves a few unused files.
-//! After it, [`finish`] completes the replacement the next time that the directory is used.
+//! [`replace`] atomically replaces an existing member. It stages the new files under the prefix `recovered-`, and the
+//! staged log is the commit point. A crash before that point leaves a few unused files. After it, [`finish`] completes
+//! the replacement the next time that the directory is used.
 //!
 //! ```text
 //! member log-5 snapshot-…      recovered-member recovered-snapshot-…

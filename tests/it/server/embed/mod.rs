@@ -5,3 +5,4 @@ mod foreign_files;
 mod in_process;
 mod initial_flags;
 mod start_and_stop;
+mod syncs;

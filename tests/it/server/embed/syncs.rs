@@ -1,0 +1,47 @@
+//! The syncs of files that do not go through a `Disk`, as `strace` sees them.
+
+use std::fs;
+
+use crate::kit::programs::{has, program};
+use crate::kit::{Member, Scratch, dkv_path, free_address, output, printed};
+
+/// Runs a command that ends by itself, and checks that it has synced these paths and the directory around them.
+fn assert_syncs(scratch: &Scratch, line: &str, paths: &[&str]) {
+    let mut strace = program("strace");
+    strace.args(["-f", "-y", "-e", "trace=fsync", dkv_path()]).args(line.split(' '));
+    let trace = printed(&output(strace.current_dir(scratch.path())));
+    for path in paths.iter().chain(&["."]) {
+        let path = scratch.join(path).canonicalize().expect("the file exists");
+        assert!(trace.contains(&format!("<{}>", path.display())), "{path:?} is not synced: {trace}");
+    }
+}
+
+#[test]
+fn a_start_syncs_the_database_of_etcd_and_its_own_certificates() {
+    if !has("strace") {
+        return;
+    }
+    let scratch = Scratch::new("syncs-start");
+    // In RKE2's directory, a start creates etcd's files itself.
+    fs::create_dir(scratch.join("data")).expect("the directory is writable");
+    for name in ["data/config", "data/name"] {
+        fs::write(scratch.join(name), "").expect("the directory is writable");
+    }
+    Member::alone(&scratch.join("data"), &[]).stop();
+
+    // The cluster is not sharded, so this start ends after it has checked the directory.
+    let serve = format!("serve --data-dir data --shards 2 --listen-peer-urls {}", free_address());
+    let plain = format!("{serve} --listen-client-urls {}", free_address());
+    assert_syncs(&scratch, &plain, &["data/member/snap/db", "data/member/snap", "data/dkv/.from-etcd"]);
+    let secure = format!("{serve} --listen-client-urls https://{} --auto-tls", free_address());
+    assert_syncs(&scratch, &secure, &["data/dkv/.auto-tls"]);
+}
+
+#[test]
+fn issued_certificates_are_synced() {
+    if !has("strace") {
+        return;
+    }
+    let scratch = Scratch::new("syncs-cert");
+    assert_syncs(&scratch, "cert a=localhost", &["certs", "certs/a.key", "certs/a.crt"]);
+}
