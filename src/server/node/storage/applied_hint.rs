@@ -61,6 +61,12 @@ impl Found {
         Found(TwoSlotFile::open_if_usable(disk, FILE).map(|(_, content)| content))
     }
 
+    /// The id of the log that the hint belongs to, if it names an entry.
+    pub(crate) fn log(&self) -> Option<u64> {
+        let log = Reader::new(self.0.as_ref()?.strip_prefix(MAGIC)?).u64().ok()?;
+        (self.in_log(log) != EntryId::ZERO).then_some(log)
+    }
+
     /// The hint for the log with this id. Zero if there is none, or if it belongs to another log.
     #[must_use]
     pub fn in_log(&self, log: u64) -> EntryId {

@@ -60,10 +60,15 @@ pub(crate) fn device_remedy(error: &impl fmt::Display) -> String {
     if is_lacking { format!(". {CHECK_DEVICE}") } else { String::new() }
 }
 
-/// The remedy if a message reports a lack of resources or rights, or a failed device. None of them says anything about
-/// the content of a file.
+/// The remedy if a message reports a lack of resources or rights, or a failed device. The files may be intact then.
 pub(crate) fn system_remedy(message: &str) -> Option<&'static str> {
-    let remedies: [(&[Errno], _); 8] = [
+    resource_remedy(message).or_else(|| mentions(message, DEVICE_FAILED).then_some(CHECK_DEVICE))
+}
+
+/// The remedy if a message reports a lack of resources or rights, which says nothing about the content of a file. A
+/// reader that can do without a damaged file must not give it up for these, but may for a bad sector.
+pub(crate) fn resource_remedy(message: &str) -> Option<&'static str> {
+    let remedies: [(&[Errno], _); 7] = [
         (
             &[Errno::EMFILE, Errno::ENFILE],
             "Keep the data directory, and raise the open-file limit (ulimit -n)",
@@ -81,7 +86,6 @@ pub(crate) fn system_remedy(message: &str) -> Option<&'static str> {
             "Keep the data directory, and mount its file system for writing. If the kernel has made it \
              read-only after an error, check it first",
         ),
-        (DEVICE_FAILED, CHECK_DEVICE),
     ];
     remedies.into_iter().find(|(errors, _)| mentions(message, errors)).map(|(_, remedy)| remedy)
 }
@@ -150,7 +154,7 @@ impl Damage {
     /// The cause lies outside the file, which may be intact. Doing without it could lose data for no reason.
     pub(crate) fn of_error(file: &str, error: io::Error) -> io::Result<Damage> {
         let reason = error.to_string();
-        if system_remedy(&reason).is_some() || error.kind() == io::ErrorKind::WouldBlock {
+        if resource_remedy(&reason).is_some() || error.kind() == io::ErrorKind::WouldBlock {
             return Err(io::Error::new(error.kind(), format!("cannot read {file}: {reason}")));
         }
         Ok(Damage::of_file(file.to_owned(), &reason))
@@ -177,4 +181,23 @@ pub(crate) fn other_version(file: &[u8], known: &[u8; 8]) -> Option<String> {
     let found = file.strip_prefix(kind)?.get(..digits)?;
     let is_other = found != version && found.iter().all(u8::is_ascii_digit);
     is_other.then(|| found.iter().copied().map(char::from).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_salvage_does_without_a_bad_sector_but_waits_for_resources() {
+        assert!(Damage::of_error("store", Errno::EIO.into()).is_ok());
+        assert!(Damage::of_error("store", Errno::EMFILE.into()).is_err());
+    }
+
+    #[test]
+    fn an_error_of_the_device_gets_its_remedy_once() {
+        let error = io::Error::from(Errno::EIO);
+        let message = format!("{error}{}", device_remedy(&error));
+        assert!(message.ends_with(CHECK_DEVICE), "{message}");
+        assert_eq!(device_remedy(&message), "");
+    }
 }

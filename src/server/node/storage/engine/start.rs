@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::options::{EngineKind, Options};
 use super::shared::SharedEngine;
-use super::store::{REMEDY, in_store};
+use super::store::in_store;
 use super::stored::StoredEngine;
 use super::stores::Stores;
 use crate::core::checkpoint::{Shipped, is_checkpoint};
@@ -16,7 +16,7 @@ use crate::core::storage::store::{self, Engine, Header, Listed, Opened, Problem,
 use crate::server::node::error::ServerError;
 use crate::server::node::storage::backup;
 use crate::server::node::storage::corruption::{
-    DEVICE_FAILED, GO_ON_WITHOUT, REPLACE_STORE, mentions, system_remedy,
+    GO_ON_WITHOUT, REPLACE_STORE, resource_remedy, system_remedy,
 };
 use crate::server::node::storage::disk::any::AnyDisk;
 use crate::server::node::storage::disk::{Directory, Disk, DiskFile, is_full, sync_tree};
@@ -68,11 +68,7 @@ impl Files<'_> {
 
     /// The remedy for a store that cannot be opened, if the cause lies outside its files.
     fn outside_remedy(&self, kind: io::ErrorKind, problem: &str) -> Option<&'static str> {
-        // A store on a bad sector never opens again, so a snapshot or another store may take its place.
-        if mentions(problem, DEVICE_FAILED) {
-            return None;
-        }
-        if let Some(remedy) = system_remedy(problem) {
+        if let Some(remedy) = resource_remedy(problem) {
             return Some(remedy);
         }
         match kind {
@@ -210,8 +206,8 @@ fn missing(problems: &[Problem<Name, ServerError>], checkpoint: &SnapshotMeta) -
 
 /// The message of an error without the remedy.
 pub(crate) fn cause(error: &io::Error) -> String {
-    let message = error.to_string().replace(&format!(". {REPLACE_STORE}"), "");
-    message.replace(&format!(". {}", system_remedy(&message).unwrap_or(REMEDY)), "")
+    let message = error.to_string();
+    message.replace(&format!(". {}", system_remedy(&message).unwrap_or(REPLACE_STORE)), "")
 }
 
 /// A new engine with the content of a snapshot file.

@@ -16,12 +16,8 @@ use crate::core::codec::{Reader, Writer};
 use crate::core::kv::{EngineError, Key};
 use crate::core::machine::{IndexRow, Reference, Value};
 use crate::core::raft::Bytes;
-use crate::server::node::storage::corruption::system_remedy;
+use crate::server::node::storage::corruption::{REPLACE_STORE, system_remedy};
 use crate::server::node::storage::disk::is_full;
-
-/// The remedy for a damaged store.
-pub(super) const REMEDY: &str = "Start this member with --replace and an empty data directory. If no other member is \
-     left, restore a backup";
 
 /// Sets a row, or removes it.
 pub(crate) type Write = (Vec<u8>, Option<IndexRow>);
@@ -145,7 +141,7 @@ impl Role {
 
     /// Notes a read that failed, which stops the member if this is its store.
     pub(super) fn unreadable(&self, error: io::Error) -> EngineError {
-        let remedy = system_remedy(&error.to_string()).unwrap_or(REMEDY);
+        let remedy = system_remedy(&error.to_string()).unwrap_or(REPLACE_STORE);
         let reason = format!("{}. {remedy}", in_store("read", &self.name, &error));
         self.failure.get_or_init(|| reason.clone());
         EngineError { reason }

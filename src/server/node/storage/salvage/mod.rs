@@ -19,7 +19,6 @@ use super::disk::any::AnyDisk;
 use super::engine::SharedEngine;
 use super::layout::MEMBER;
 use super::member_file::{Identity, Record};
-use super::two_slot::TwoSlotFile;
 use super::unfinished::Unfinished;
 use super::wal::{OpenError, Wal};
 use crate::core::checkpoint::is_checkpoint;
@@ -88,14 +87,15 @@ pub(crate) fn salvage(disk: &AnyDisk) -> io::Result<(Survivor, Findings)> {
     Unfinished::refuse(disk)?;
     let mut findings = Findings::default();
     let identity = read_identity(disk, &mut findings.damages)?;
-    let log = Wal::find_id(disk, hinted_log(disk))?;
+    let hint = applied_hint::Found::read(disk);
+    let log = Wal::find_id(disk, hint.log())?;
     let mut records = Records::default();
     let visit = |write: Option<Write<Bytes>>| write.into_iter().for_each(|write| records.add(write));
     findings.damages.extend(Wal::scan(disk, log.unwrap_or_default(), visit)?);
 
     let states = States::list(disk, log, &records.snapshots, &mut findings.damages)?;
     let mut known = states.ends();
-    known.extend(log.map(|log| applied_hint::Found::read(disk).in_log(log)));
+    known.extend(log.map(|log| hint.in_log(log)));
     let mut state = states.latest_verified(&mut findings.damages)?;
     let mut continuation = continue_from(disk, log, &state, &known)?;
     // A file without a checksum is the last resort.
@@ -134,13 +134,6 @@ fn read_identity(disk: &AnyDisk, damages: &mut Vec<Damage>) -> io::Result<Identi
     };
     damages.push(damage);
     Ok(UNKNOWN)
-}
-
-/// The id of the log that the applied-index hint belongs to.
-fn hinted_log(disk: &AnyDisk) -> Option<u64> {
-    let (_, content) = TwoSlotFile::open(disk, "committed").ok()??;
-    let log = u64::from_le_bytes(content.get(8..16)?.try_into().ok()?);
-    (applied_hint::Found::read(disk).in_log(log) != EntryId::ZERO).then_some(log)
 }
 
 /// Reads the log again, now for the entries after `state`. The archive may not fit in memory, so no others are kept.

@@ -8,7 +8,7 @@ use std::io;
 
 use super::{decode_base, decode_writes};
 use crate::core::raft::{Bytes, Purge, Write};
-use crate::server::node::storage::corruption::{Damage, system_remedy};
+use crate::server::node::storage::corruption::{Damage, resource_remedy};
 use crate::server::node::storage::disk::{Disk, DiskFile};
 use crate::server::node::storage::layout::{archive_of, segment_name, segment_number};
 use crate::server::node::storage::wal::segment::{
@@ -100,7 +100,7 @@ fn read(disk: &impl Disk, name: &str, length_max: usize) -> io::Result<(Vec<u8>,
     for (offset, block) in (0..).step_by(BLOCK_BYTES).zip(bytes.chunks_mut(BLOCK_BYTES)) {
         match file.read_at(offset as u64, block) {
             Ok(()) => {}
-            Err(error) if system_remedy(&error.to_string()).is_some() => return Err(error),
+            Err(error) if resource_remedy(&error.to_string()).is_some() => return Err(error),
             Err(_) => {
                 block.fill(0);
                 unreadable_end = offset + block.len();
