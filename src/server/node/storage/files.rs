@@ -1,13 +1,17 @@
 //! Syncs and errors of files that are reached by their path, and not through a [`Disk`](super::disk::Disk).
 
-use std::fs::File;
+use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-/// Adds the path to an error, and keeps its kind.
+/// Adds the path to an error that lacks it, and keeps its kind.
 pub(crate) fn in_file(path: &Path) -> impl Fn(io::Error) -> io::Error + Copy {
-    move |error| io::Error::new(error.kind(), format!("{}: {error}", path.display()))
+    move |error| {
+        let message = error.to_string();
+        let is_named = message.starts_with("cannot ") && message.contains(&format!(" {}", path.display()));
+        if is_named { error } else { io::Error::new(error.kind(), format!("{}: {message}", path.display())) }
+    }
 }
 
 /// Makes a file or directory durable, with every directory that leads to it on its file system. They may all be new,
@@ -25,6 +29,18 @@ pub(crate) fn sync_path(path: &Path) -> io::Result<()> {
         }
     }
     Ok(())
+}
+
+/// Syncs a file, or a directory with all that is below it. It skips what it cannot open, whose reader reports that.
+pub(crate) fn sync_tree(path: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(path).into_iter().flatten().flatten() {
+        // Opening a pipe would block, and a link may lead anywhere.
+        if entry.file_type().is_ok_and(|kind| kind.is_dir() || kind.is_file()) {
+            sync_tree(&entry.path())?;
+        }
+    }
+    let Ok(file) = File::open(path) else { return Ok(()) };
+    file.sync_all().map_err(in_file(path))
 }
 
 /// A user may pass through a directory without being allowed to open it. A read-only file system has nothing to sync.

@@ -21,6 +21,7 @@ use std::sync::Arc;
 use self::naming::{failed, failed_on};
 pub use self::tracking::Tracker;
 use super::engine::EngineKind;
+use super::files::sync_path;
 use super::layout::{LOCK, MEMBER, store_of};
 
 /// A flat directory of files. Implement it to run a member on other storage.
@@ -273,18 +274,6 @@ fn sync_directory(path: &Path) -> io::Result<()> {
     synced.map_err(failed("sync", path))
 }
 
-/// Syncs a file, or a directory with all that is below it. It skips what it cannot open, whose reader reports that.
-pub(crate) fn sync_tree(path: &Path) -> io::Result<()> {
-    for entry in fs::read_dir(path).into_iter().flatten().flatten() {
-        // Opening a pipe would block, and a link may lead anywhere.
-        if entry.file_type().is_ok_and(|kind| kind.is_dir() || kind.is_file()) {
-            sync_tree(&entry.path())?;
-        }
-    }
-    let Ok(file) = fs::File::open(path) else { return Ok(()) };
-    file.sync_all().map_err(failed("sync", path))
-}
-
 /// `path` and its ancestors, as far as they do not exist. The innermost comes first.
 pub(crate) fn missing_directories(path: &Path) -> Vec<&Path> {
     let is_missing = |path: &&Path| !path.as_os_str().is_empty() && path.symlink_metadata().is_err();
@@ -331,14 +320,9 @@ impl Directory {
     /// ([`io::ErrorKind::WouldBlock`]).
     pub fn take(path: &Path) -> io::Result<Directory> {
         refuse_etcd(path)?;
-        let missing = missing_directories(path);
         DirBuilder::new().recursive(true).mode(OWNER_ONLY_DIRECTORY).create(path)?;
-        if missing.is_empty() {
-            // Whoever created the directory may not have synced its name. The parent of a mount point may refuse any
-            // sync, and then holds nothing new.
-            drop(sync_directory(&path.join("..")));
-        }
-        missing.into_iter().try_for_each(sync_parent)?;
+        // Another program may have just created the directory, or those above it.
+        sync_path(path)?;
         let mut options = OpenOptions::new();
         options.create(true).truncate(false).write(true).mode(OWNER_ONLY_FILE);
         let lock = options.open(path.join(LOCK))?;
