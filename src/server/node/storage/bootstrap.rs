@@ -222,7 +222,12 @@ pub(crate) fn is_recovering(disk: &impl Disk) -> io::Result<bool> {
     if names.iter().any(|name| layout::segment_number(name).is_some()) {
         return Ok(false);
     }
-    Ok(magic(disk, COMMITTED_LOG).is_ok_and(|magic| magic == *SEGMENT_MAGIC))
+    match magic(disk, COMMITTED_LOG) {
+        Ok(magic) => Ok(magic == *SEGMENT_MAGIC),
+        Err(error) if error.kind() == io::ErrorKind::IsADirectory => Ok(false),
+        // The file may be the member's only log, so the directory must not pass for one without a recovery.
+        Err(error) => Err(error),
+    }
 }
 
 /// The first file that dkv did not write, if the directory holds no member. A new member must not be created there.
@@ -359,6 +364,7 @@ mod tests {
     use crate::core::kv::{Command, Op};
     use crate::core::raft::{Entry, Index, Term, Write};
     use crate::core::random::Random;
+    use crate::server::node::storage::disk::Directory;
     use crate::server::node::storage::disk::simulated::{Fault, SimulatedDisk};
 
     const SEGMENT_BYTES: usize = 512;
@@ -490,6 +496,17 @@ mod tests {
         restore(&disk, &state).expect_err("the member has started");
         finish(&disk).expect("the mark does not count");
         assert_eq!(reopen(&disk), (OLD, 3, 21, Index(20)));
+    }
+
+    #[test]
+    fn a_recovery_that_cannot_read_its_log_does_not_pass_for_finished() {
+        let path = std::env::temp_dir().join(format!("dkv-unreadable-recovery-{}", std::process::id()));
+        let directory = Directory::take(&path).expect("the directory is new");
+        // No user can open a link to itself.
+        std::os::unix::fs::symlink(COMMITTED_LOG, path.join(COMMITTED_LOG)).expect("the disk works");
+        let finished = finish(&directory);
+        std::fs::remove_dir_all(&path).expect("the directory exists");
+        assert!(finished.is_err_and(|error| error.to_string().contains("/recovered")));
     }
 
     #[test]
