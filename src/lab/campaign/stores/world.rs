@@ -17,11 +17,14 @@ use crate::core::raft::{Configuration, Durable, Index, NodeId};
 use crate::core::random::Random;
 use crate::server::node::storage::backup;
 use crate::server::node::storage::bootstrap::{self, BEFORE, NewMember};
+use crate::server::node::storage::contents::{Contents, contents};
 use crate::server::node::storage::disk::any::AnyDisk;
 use crate::server::node::storage::disk::simulated::SimulatedDisk;
 use crate::server::node::storage::disk::{Directory, Disk, DiskFile, create_directory_for_owner};
 use crate::server::node::storage::engine::{EngineKind, SharedEngine};
+use crate::server::node::storage::layout::is_member_file;
 use crate::server::node::storage::member_file::{self, Identity, Record};
+use crate::server::node::storage::salvage::salvage;
 use crate::server::node::storage::wal::{self, Wal};
 
 const ID: NodeId = NodeId(1);
@@ -273,15 +276,13 @@ impl<'a> World<'a> {
     fn restore(&mut self, random: &mut Random) -> Result<(), Stop> {
         let state = self.stop_with_backup(random)?;
         let successor = self.successor(&state);
-        loop {
-            (self.site, self.disk) = Site::create(self.files, &self.faults)?;
-            let outcome = bootstrap::create_member(&self.disk, &successor);
-            let is_restored = outcome.is_ok();
-            self.go_on_after(outcome.map_err(Stop::from), true, random)?;
-            if is_restored {
+        (self.site, self.disk) = Site::create(self.files, &self.faults)?;
+        while let Err(error) = bootstrap::create_member(&self.disk, &successor) {
+            self.go_on_after(Err(error.into()), true, random)?;
+            self.context.situations.count("interrupted_restores");
+            if self.has_restored_member()? {
                 break;
             }
-            self.context.situations.count("interrupted_restores");
         }
         self.end_process(random);
         let (_, log) = wal::inspect(&self.disk.disk, |_| ()).map_err(io::Error::other)?;
@@ -291,18 +292,42 @@ impl<'a> World<'a> {
         Ok(())
     }
 
+    /// Whether an interrupted restore has passed its commit point. Otherwise it must be refused, or have left nothing.
+    fn has_restored_member(&self) -> Result<bool, Stop> {
+        let disk = &self.disk.disk;
+        match contents(disk)? {
+            Contents::Unfinished(_) => Ok(false),
+            Contents::Member => {
+                // A start would do this before it serves.
+                disk.sync_names()?;
+                Ok(true)
+            }
+            Contents::Empty | Contents::Foreign(_) => {
+                let mut names = disk.names()?;
+                names.retain(|name| is_member_file(name));
+                let detail = || format!("an interrupted restore has left {names:?} without its mark");
+                Property::PromisesKept.require(names.is_empty(), detail).map(|()| false)
+            }
+        }
+    }
+
     /// Makes the directory that of a new cluster, as `dkv recover` does.
     fn recover(&mut self, random: &mut Random) -> Result<(), Stop> {
-        let mut state = self.stop_with_backup(random)?;
-        let last = state.position().applied;
-        // A tool can open a store only in a real directory.
-        if self.files == Files::Real || !is_checkpoint(&self.context.promises.log.snapshot) {
-            state = bootstrap::read_survivor(&self.disk)?.state;
-            let found = state.position().applied;
-            Property::PromisesKept
-                .require(found == last, || format!("a recovery finds {found}, not {last}"))?;
-            self.context.history.check("the state that a recovery finds", &state)?;
-        }
+        let last = self.stop_with_backup(random)?.position().applied;
+        // Only a salvage can open a store outside a real directory.
+        let can_read = self.files == Files::Real || !is_checkpoint(&self.context.promises.log.snapshot);
+        let state = if random.chance(500) && can_read {
+            bootstrap::read_survivor(&self.disk)?.state
+        } else {
+            // It would take a failed read for damage, so it gets none.
+            let (survivor, findings) = salvage(&self.disk.disk)?;
+            let detail = || format!("the salvage of an intact directory reports {findings:?}");
+            Property::PromisesKept.require(findings.loss.is_none(), detail)?;
+            survivor.state
+        };
+        let found = state.position().applied;
+        Property::PromisesKept.require(found == last, || format!("a recovery finds {found}, not {last}"))?;
+        self.context.history.check("the state that a recovery finds", &state)?;
         if let Site::Real(path) = &self.site {
             drop(fs::remove_dir_all(path.join(BEFORE)));
             create_directory_for_owner(&path.join(BEFORE))?;
