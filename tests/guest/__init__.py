@@ -1,0 +1,9 @@
+"""A Linux guest under QEMU's emulation, for tests that need a kernel of their own. It knows nothing about dkv.
+
+| module | job |
+|---|---|
+| `host` | finds the programs of `.ci/install-guest`, and gives the test its own network |
+| `image` | builds the kernel, the initial RAM disk and the root disk |
+| `disk` | a data disk whose cache loses power |
+| `machine` | boots the guest, runs commands in it, and ends it |
+"""
