@@ -39,7 +39,7 @@ def wait_until(goal: str, is_reached: Callable[[], object]) -> None:
     while not is_reached():
         if time.monotonic() > deadline:
             raise GuestError(f"timed out after {TIMEOUT_SECONDS} s, waiting until {goal}")
-        time.sleep(0.02)
+        time.sleep(0.04)
 
 
 class Command:
