@@ -82,6 +82,7 @@ class Rig:
         self.power_off()
         scenario.stop_load()
         unflushed_bytes = self.disk.lose_cache(survivors, scenario.generator)
+        self.note(f"== the cut came at flush {flushes}, and kept {survivors.value} of {unflushed_bytes} bytes\n")
         subprocess.run(["cp", "--sparse=always", self.disk.path, self.evidence / "after-cut.img"], check=True)
         self.guest.boot()
         self.mount()
@@ -89,14 +90,16 @@ class Rig:
 
     def power_off(self) -> None:
         self.guest.cut()
-        with (self.evidence / "guest.log").open("a") as log:
-            for command in self.guest.commands:
-                log.write(f"$ {command.text}\n{command.output}")
-            log.write(f"== console\n{self.guest.console.read_text(errors='replace')}== power cut\n")
+        for command in self.guest.commands:
+            self.note(f"$ {command.text}\n{command.output}")
+        self.note(f"== console\n{self.guest.console.read_text(errors='replace')}")
 
-    def abandon(self, target: Path | None) -> None:
+    def note(self, text: str) -> None:
+        with (self.evidence / "guest.log").open("a") as log:
+            log.write(text)
+
+    def abandon(self, target: Path) -> None:
         """Ends the guest after a failed check, and saves the evidence. The next scenario formats the disk."""
         self.power_off()
         self.file_system = None
-        if target:
-            subprocess.run(["cp", "-r", "--sparse=always", self.evidence, target], check=True)
+        subprocess.run(["cp", "-r", "--sparse=always", self.evidence, target], check=True)

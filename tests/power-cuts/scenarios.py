@@ -86,7 +86,7 @@ class Scenario(abc.ABC):
 class Writes(Scenario):
     """A single member takes writes, so every acknowledgement rests on its disk. Each cut continues the last one's data."""
 
-    flushes: int | None = 400
+    flushes: int | None = 300
     size = 1
 
     def set_up(self) -> None:
