@@ -66,7 +66,7 @@ fn a_failed_restore_removes_only_what_it_created() {
 
 /// Starts a restore whose backup is a pipe without a writer, and kills it while it waits for that.
 fn interrupt_restore(scratch: &Scratch, directory: &str) {
-    let pipe = scratch.join(&format!("{directory}.pipe"));
+    let pipe = scratch.join(format!("{directory}.pipe"));
     nix::unistd::mkfifo(&pipe, nix::sys::stat::Mode::S_IRWXU).expect("the directory is writable");
     let line =
         format!("snapshot restore {directory}.pipe --initial-cluster-token new --data-dir {directory}");

@@ -127,7 +127,7 @@ fn a_store_that_is_ahead_of_the_log_is_used() {
     for engine in ["redb", "fjall"] {
         let scratch =
             filled(&format!("salvage-ahead-{engine}"), &["--engine", engine, "--snapshot-count", "4"]);
-        change_file(&scratch.join(&format!("member/log-{:020}", 1)), |bytes| bytes.fill(0));
+        change_file(&scratch.join(format!("member/log-{:020}", 1)), |bytes| bytes.fill(0));
         let revision = dry_run(&scratch)["revision"].as_u64().expect("the store is usable");
         let report = succeed_in(scratch.path(), &format!("{RECOVER} --salvage --bump-revision 1000"));
         assert!(report.contains("are lost") && !report.contains("--bump-revision"), "{report}");
