@@ -17,9 +17,14 @@ pub(crate) fn in_file(path: &Path) -> impl Fn(io::Error) -> io::Error + Copy {
 /// Makes a file or directory durable, with every directory that leads to it on its file system. They may all be new,
 /// and another program may have created them.
 pub(crate) fn sync_path(path: &Path) -> io::Result<()> {
-    let path = path.canonicalize().map_err(in_file(path))?;
+    let path = match path.canonicalize() {
+        Ok(path) => path,
+        // A relative path may be usable although the user cannot enter the directories above the current one.
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Path::new(".").join(path),
+        Err(error) => return Err(in_file(path)(error)),
+    };
     let device = path.metadata().map_err(in_file(&path))?.dev();
-    for step in path.ancestors() {
+    for step in path.ancestors().filter(|step| !step.as_os_str().is_empty()) {
         if step.metadata().map_err(in_file(step))?.dev() != device {
             break;
         }

@@ -45,3 +45,18 @@ fn issued_certificates_are_synced() {
     let scratch = Scratch::new("syncs-cert");
     assert_syncs(&scratch, "cert a=localhost", &["certs", "certs/a.key", "certs/a.crt"]);
 }
+
+/// `sudo -u` keeps the current directory, which may lie below one that the new user cannot enter.
+#[test]
+fn a_relative_directory_works_below_a_closed_one() {
+    if !has("strace") {
+        return;
+    }
+    let scratch = Scratch::new("syncs-closed");
+    // Root enters any directory, so the call that resolves the path is made to fail.
+    let line = "-o /dev/null -e inject=getcwd:error=EACCES";
+    let mut strace = program("strace");
+    strace.args(line.split(' ')).args([dkv_path(), "cert", "a=localhost"]);
+    let outcome = output(strace.current_dir(scratch.path()));
+    assert!(outcome.status.success(), "{}", printed(&outcome));
+}
