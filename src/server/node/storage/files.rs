@@ -1,9 +1,11 @@
-//! Syncs and errors of files that are reached by their path, and not through a [`Disk`](super::disk::Disk).
+//! Syncs files that other programs or earlier processes have written, and names a file in an error.
 
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+
+use super::disk::DiskFile;
 
 /// Adds the path to an error that lacks it, and keeps its kind.
 pub(crate) fn in_file(path: &Path) -> impl Fn(io::Error) -> io::Error + Copy {
@@ -45,8 +47,24 @@ pub(crate) fn sync_tree(path: &Path) -> io::Result<()> {
         }
     }
     let Ok(file) = File::open(path) else { return Ok(()) };
-    file.sync_all().map_err(in_file(path))
+    file.sync_all().inspect_err(|_| evict(&file)).map_err(in_file(path))
 }
+
+/// Syncs a file that a start has found. If that fails, the next start must not read what the disk has rejected.
+pub(crate) fn sync_found(file: &mut impl DiskFile) -> io::Result<()> {
+    file.sync().inspect_err(|_| file.as_local().into_iter().for_each(evict))
+}
+
+/// Drops the clean pages of a file from the cache, and with them those that a failed sync has left.
+#[cfg(target_os = "linux")]
+pub(crate) fn evict(file: &File) {
+    use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
+    // The call fails only for a pipe or a bad descriptor.
+    _ = posix_fadvise(file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED);
+}
+
+#[cfg(not(target_os = "linux"))]
+pub(crate) fn evict(_: &File) {}
 
 /// A user may pass through a directory without being allowed to open it. A read-only file system has nothing to sync.
 fn cannot_sync(error: &io::Error) -> bool {

@@ -60,3 +60,62 @@ fn a_relative_directory_works_below_a_closed_one() {
     let outcome = output(strace.current_dir(scratch.path()));
     assert!(outcome.status.success(), "{}", printed(&outcome));
 }
+
+/// Runs a command under `strace` with these options. Returns what both have printed.
+fn traced(scratch: &Scratch, options: &str, line: &str) -> String {
+    let mut strace = program("strace");
+    strace.args(["-f", "-y"]).args(options.split(' ')).arg(dkv_path()).args(line.split(' '));
+    printed(&output(strace.current_dir(scratch.path())))
+}
+
+#[test]
+fn a_start_forgets_what_a_failed_sync_may_have_left() {
+    if !has("strace") {
+        return;
+    }
+    let scratch = Scratch::new("syncs-evict");
+    Member::alone(&scratch.join("data"), &["--engine", "redb"]).stop();
+    let path = |name: &str| scratch.join("data").join(name).canonicalize().expect("the file exists");
+    let store = path(&format!("store-{:020}.redb", 1));
+    let log = path(&format!("log-{:020}", 1));
+    let serve = format!(
+        "serve --data-dir data --listen-peer-urls {} --listen-client-urls {}",
+        free_address(),
+        free_address()
+    );
+    // The start ends when it first writes to the store, or when it first syncs the log.
+    for (file, failing) in [(store, "pwrite64"), (log, "fdatasync")] {
+        let options =
+            format!("-P {} -e trace=fadvise64,{failing} -e inject={failing}:error=EIO", file.display());
+        let trace = traced(&scratch, &options, &serve);
+        assert!(trace.contains(">, 0, 0, POSIX_FADV_DONTNEED"), "{trace}");
+        let names_file = trace.contains(&format!("{}: Input/output error", file.display()));
+        assert!(names_file && !trace.contains("with --replace"), "{trace}");
+    }
+}
+
+#[test]
+fn a_restore_marks_its_directory_before_it_waits_for_the_disk() {
+    if !has("strace") {
+        return;
+    }
+    let scratch = Scratch::new("syncs-restore");
+    fs::write(scratch.join("backup"), [0; 4096]).expect("the directory is writable");
+    let trace = traced(
+        &scratch,
+        "-e trace=fsync -e inject=fsync:signal=KILL",
+        "snapshot restore backup --data-dir data",
+    );
+    assert!(scratch.join("data/dkv-restoring").exists(), "{trace}");
+}
+
+#[test]
+fn a_recovery_syncs_the_files_that_it_keeps() {
+    if !has("strace") {
+        return;
+    }
+    let scratch = Scratch::new("syncs-recover");
+    Member::alone(&scratch.join("data"), &[]).stop();
+    let trace = traced(&scratch, "-e trace=fsync", "recover --force-new-cluster --yes data");
+    assert!(trace.contains(&format!("/data/log-{:020}>", 1)), "{trace}");
+}

@@ -20,9 +20,9 @@ use crate::server::node::storage::corruption::{
 };
 use crate::server::node::storage::disk::any::AnyDisk;
 use crate::server::node::storage::disk::{Directory, Disk, DiskFile, is_full};
-use crate::server::node::storage::files::sync_tree;
+use crate::server::node::storage::files::{evict, sync_found, sync_tree};
 use crate::server::node::storage::layout::{
-    UNFINISHED_NAMES, image_end, image_name, is_snapshot, snapshot_end, store_of,
+    BOOTSTRAP, UNFINISHED_NAMES, image_end, image_name, is_settings_file, is_snapshot, snapshot_end, store_of,
 };
 use crate::server::node::storage::snapshots::Snapshots;
 
@@ -271,15 +271,26 @@ fn remove_unfinished(disk: &AnyDisk) -> io::Result<()> {
     Ok(())
 }
 
-/// Syncs every snapshot, image and store. A killed process, or a fresh copy of the directory, leaves some only in the
-/// page cache, and the member is about to rely on one and remove the others.
+/// Syncs every snapshot, image and store, and the records of settings. A killed process, or a fresh copy of the directory,
+/// leaves some only in the page cache, and the member is about to rely on one state and remove the others.
 fn sync_state(disk: &AnyDisk) -> io::Result<()> {
     for name in disk.names()? {
-        match (store_of(&name), disk.path()) {
-            (Some((_, EngineKind::Fjall)), Some(path)) => sync_tree(&path.join(name))?,
-            (None, _) if !is_snapshot(&name) && image_end(&name).is_none() => {}
-            // The search reports a file that cannot be opened, with its remedy.
-            _ => disk.open(&name).map_or(Ok(()), |mut file| file.sync())?,
+        let kind = store_of(&name).map(|(_, kind)| kind);
+        if let (Some(EngineKind::Fjall), Some(path)) = (kind, disk.path()) {
+            sync_tree(&path.join(name))?;
+            continue;
+        }
+        let is_state = kind.is_some() || is_snapshot(&name) || image_end(&name).is_some();
+        if !is_state && !is_settings_file(&name) && name != BOOTSTRAP {
+            continue;
+        }
+        // The reader of a file that cannot be opened reports that, with its remedy.
+        let Ok(mut file) = disk.open(&name) else { continue };
+        sync_found(&mut file)?;
+        // After a failed write to a hole, ext4 keeps the pages but leaves their blocks marked as unwritten. redb would
+        // use those pages again, the sync would succeed, and the blocks would read as zeros after a reboot.
+        if let (Some(EngineKind::Redb), Some(local)) = (kind, file.as_local()) {
+            evict(local);
         }
     }
     Ok(())

@@ -56,6 +56,7 @@ use crate::core::raft::{Bytes, Durable, EntryId, HardState, SnapshotMeta, Write}
 use crate::core::storage::archive::Segment;
 use crate::server::node::storage::disk::tracking::BatchHeader;
 use crate::server::node::storage::disk::{Disk, DiskFile, explain_overwrite, is_full};
+use crate::server::node::storage::files::sync_found;
 use crate::server::node::storage::layout::segment_name;
 
 /// The default size of a segment. A larger batch gets a larger segment.
@@ -390,9 +391,10 @@ impl<D: Disk> Wal<D> {
 fn make_durable<D: Disk>(disk: &D, summary: &Summary, last_offset: Option<usize>) -> io::Result<D::File> {
     // The directory may be a fresh copy, which exists only in the page cache.
     for older in summary.segments.iter().rev().skip(1) {
-        disk.open(&segment_name(older.number))?.sync()?;
+        sync_found(&mut disk.open(&segment_name(older.number))?)?;
     }
     let mut file = disk.open(&summary.last_file())?;
+    sync_found(&mut file)?;
     // After a failed sync, Linux keeps the batch readable and marks its pages as clean. Only a write makes a later sync
     // store them. A batch begins when the previous one is durable, so no earlier batch can be in that state.
     if let Some(offset) = last_offset {
@@ -408,8 +410,8 @@ fn make_durable<D: Disk>(disk: &D, summary: &Summary, last_offset: Option<usize>
             )));
         }
         file.write_at(offset as u64, &frame).map_err(explain_overwrite)?;
+        file.sync().map_err(explain_overwrite)?;
     }
-    file.sync().map_err(explain_overwrite)?;
     // The previous process may have ended between a rename and its sync.
     disk.sync_names()?;
     Ok(file)
