@@ -1,17 +1,16 @@
 //! The data directory that `dkv snapshot restore` fills: its check, its mark, and the cleanup after a failure.
 
-use std::fs::{self, DirBuilder};
-use std::io;
-use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
+use std::{fs, io};
 
 use super::error::{SnapshotError, io_error};
 use crate::cli::output::warn;
-use crate::server::node::disk::{Directory, Disk, missing_directories, sync_parent};
+use crate::server::node::disk::{Directory, Disk, missing_directories};
 use crate::server::node::etcd::layout::existing_directory;
 use crate::server::node::etcd::scratch;
 use crate::server::node::storage::bootstrap::{begin_restore, end_restore};
 use crate::server::node::storage::contents::{Contents, contents, remove_member_files};
+use crate::server::node::storage::files::sync_path;
 use crate::server::node::storage::layout::{GROUPS, LOCK, RESTORING, is_settings_file};
 use crate::server::node::storage::restore::remove_groups;
 use crate::server::node::storage::unfinished::Unfinished;
@@ -27,7 +26,7 @@ pub(super) fn fill<T>(
     if new_directories.is_empty() {
         require_empty(&Directory::look_at(path).map_err(io_error(path))?, path)?;
     }
-    let filled = lock_and_fill(path, &new_directories, write);
+    let filled = lock_and_fill(path, write);
     if filled.is_err() {
         // Another process may have put files there. `remove_dir` removes only an empty directory, so those stay.
         for directory in new_directories {
@@ -39,21 +38,19 @@ pub(super) fn fill<T>(
 
 fn lock_and_fill<T>(
     path: &Path,
-    new_directories: &[&Path],
     write: impl FnOnce(&Directory) -> Result<T, SnapshotError>,
 ) -> Result<T, SnapshotError> {
     let failed = io_error(path);
-    // `take` would sync a new directory, and a kill during that wait would leave it without the mark.
-    DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(failed)?;
     let is_lock_new = !path.join(LOCK).exists();
-    let disk = Directory::take(path).map_err(failed)?;
+    // A kill during a sync would leave the directory without its mark, so the path is synced later.
+    let disk = Directory::take_unsynced(path).map_err(failed)?;
     // Another process may have used the directory before this one locked it.
     require_empty(&disk, path)?;
     let earlier_names = disk.names().map_err(failed)?;
 
     let attempt = || {
         begin_restore(&disk).map_err(failed)?;
-        new_directories.iter().copied().try_for_each(sync_parent).map_err(failed)?;
+        sync_path(path).map_err(failed)?;
         if earlier_names.iter().any(|name| name == RESTORING) {
             remove_groups(path).map_err(failed)?;
             scratch::remove_leftovers(path).map_err(failed)?;

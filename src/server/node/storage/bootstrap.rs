@@ -161,6 +161,11 @@ pub fn replace<D: Disk>(disk: &D, member: &NewMember<'_>) -> io::Result<()> {
 pub fn finish(disk: &impl Disk) -> io::Result<()> {
     finish_replacement(disk)?;
     Unfinished::refuse(disk)?;
+    // An earlier release has started a member here. The mark would count again if that member lost its `member` file,
+    // and a repeated restore would then remove its log.
+    if disk.names()?.iter().any(|name| name == RESTORING) {
+        end_restore(disk)?;
+    }
     if is_unused(disk)? {
         remove_member_files(disk)?;
     }
@@ -485,6 +490,14 @@ mod tests {
             }
         }
         assert!(refusals > 100, "{refusals}");
+    }
+
+    #[test]
+    fn a_start_removes_a_mark_that_no_longer_counts() {
+        let disk = survivor();
+        disk.create(RESTORING).expect("the disk works");
+        finish(&disk).expect("the member has started before");
+        assert!(disk.open(RESTORING).is_err());
     }
 
     #[test]

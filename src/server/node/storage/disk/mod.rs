@@ -319,10 +319,16 @@ impl Directory {
     /// The directory cannot be created, is an etcd data directory, or is locked by another process
     /// ([`io::ErrorKind::WouldBlock`]).
     pub fn take(path: &Path) -> io::Result<Directory> {
-        refuse_etcd(path)?;
-        DirBuilder::new().recursive(true).mode(OWNER_ONLY_DIRECTORY).create(path)?;
+        let directory = Directory::take_unsynced(path)?;
         // Another program may have just created the directory, or those above it.
         sync_path(path)?;
+        Ok(directory)
+    }
+
+    /// As [`take`](Directory::take), without waiting for the disk. The caller syncs the path.
+    pub(crate) fn take_unsynced(path: &Path) -> io::Result<Directory> {
+        refuse_etcd(path)?;
+        DirBuilder::new().recursive(true).mode(OWNER_ONLY_DIRECTORY).create(path)?;
         let mut options = OpenOptions::new();
         options.create(true).truncate(false).write(true).mode(OWNER_ONLY_FILE);
         let lock = options.open(path.join(LOCK))?;
