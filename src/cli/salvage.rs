@@ -7,6 +7,7 @@ use std::path::Path;
 use serde::Serialize;
 
 use super::output::json::EntryJson;
+use crate::core::auth::Summary;
 use crate::core::kv::View;
 use crate::server::node::disk::Directory;
 use crate::server::node::disk::any::AnyDisk;
@@ -50,6 +51,13 @@ pub(super) fn describe(survivor: &Survivor, findings: &Findings, skipped_revisio
              entries, of which {intact_entries} are intact but cannot be used."
         );
     }
+    // The lost writes may have turned authentication on, or taken rights away.
+    let has_authentication = Summary::of(&survivor.state).is_ok_and(|summary| summary.is_enabled);
+    let authentication = if has_authentication { "on" } else { "off" };
+    _ = writeln!(
+        text,
+        "Warning: later changes of users, roles and settings are lost too. Authentication will be {authentication}."
+    );
     if findings.corrupt_bytes() > 0 {
         _ = writeln!(text, "Up to {} bytes of the log are corrupt.", findings.corrupt_bytes());
     }

@@ -17,11 +17,12 @@ use crate::server::embed::recover::{
     RecoverError, archive_and_replace, new_identity, random_token, unusable, warning,
 };
 use crate::server::node::EngineKind;
-use crate::server::node::disk::Directory;
+use crate::server::node::disk::{Directory, Disk};
 use crate::server::node::etcd::layout::existing_directory;
 use crate::server::node::metadata::Metadata;
 use crate::server::node::storage::bootstrap::{finish, finish_replacement, foreign_file, read_survivor};
 use crate::server::node::storage::engine::start::record_engine;
+use crate::server::node::storage::layout::segment_number;
 use crate::server::node::storage::unfinished::Unfinished;
 
 /// The default of `--name`.
@@ -105,6 +106,9 @@ fn recover(arguments: &Arguments) -> Result<(), CommandError> {
     // Locking creates a missing directory and a lock file. A wrong path must get neither, so these checks come first.
     let found = Directory::look_at(path).map_err(CommandError::NoDirectory)?;
     match foreign_file(&found) {
+        // Without its `member` file, only the log shows that the directory is dkv's.
+        Ok(Some(_))
+            if arguments.salvage && found.names()?.iter().any(|name| segment_number(name).is_some()) => {}
         Ok(Some(name)) => return Err(CommandError::ForeignFile(name)),
         // This check reads the `member` file. A salvage can do without it, and reports any other failure itself.
         Err(error) if !arguments.salvage => return Err(error.into()),

@@ -10,7 +10,7 @@ use crate::server::node::disk::{Directory, Disk, sync_parent};
 use crate::server::node::member::Identity;
 use crate::server::node::storage::bootstrap::{BEFORE, NewMember, Survivor, random_ids, replace};
 use crate::server::node::storage::corruption::{Corruption, Kind};
-use crate::server::node::storage::files::in_file;
+use crate::server::node::storage::files::{in_file, sync_tree};
 use crate::server::node::storage::layout::{MEMBER, token_of_file};
 use crate::server::node::storage::salvage::UNKNOWN;
 use crate::server::node::storage::wal::{OpenError, SEGMENT_BYTES};
@@ -92,6 +92,8 @@ pub(crate) fn archive_and_replace(
     identity: Identity,
     state: &SharedEngine,
 ) -> Result<PathBuf, RecoverError> {
+    // The directory may be a fresh copy, and the old files must survive in the archive.
+    sync_tree(path)?;
     let kept = path.join(BEFORE);
     disk.make_directory(BEFORE).map_err(|source| RecoverError::Archive { path: kept.clone(), source })?;
     let members = [identity.member].into();

@@ -131,6 +131,7 @@ fn a_store_that_is_ahead_of_the_log_is_used() {
         let revision = dry_run(&scratch)["revision"].as_u64().expect("the store is usable");
         let report = succeed_in(scratch.path(), &format!("{RECOVER} --salvage --bump-revision 1000"));
         assert!(report.contains("are lost") && !report.contains("--bump-revision"), "{report}");
+        assert!(report.contains("Authentication will be off"), "{report}");
         assert!(revision > 4, "{report}");
         assert_serves(&scratch, revision as usize - 1);
     }
@@ -149,4 +150,13 @@ fn without_usable_data_or_with_shards_nothing_changes() {
         assert!((names(&directory), contents(&directory)) == before, "a file has changed");
         fs::create_dir_all(directory.join("groups")).expect("the directory is writable");
     }
+}
+
+#[test]
+fn a_stray_file_does_not_stop_the_salvage_of_a_directory_without_its_member_file() {
+    let scratch = filled("salvage-stray", &[]);
+    fs::rename(scratch.join("member/member"), scratch.join("member/notes"))
+        .expect("the directory is writable");
+    succeed_in(scratch.path(), &format!("{RECOVER} --salvage"));
+    assert_serves(&scratch, KEYS);
 }

@@ -322,7 +322,9 @@ impl<'a> World<'a> {
             // It would take a failed read for damage, so it gets none.
             let (survivor, findings) = salvage(&self.disk.disk)?;
             let detail = || format!("the salvage of an intact directory reports {findings:?}");
-            Property::PromisesKept.require(findings.loss.is_none(), detail)?;
+            // After a power cut the end marker may be missing, and the salvage must then warn of a possible loss.
+            let lost_entries = findings.loss.map_or(0, |loss| loss.entries_min);
+            Property::PromisesKept.require(lost_entries == 0, detail)?;
             survivor.state
         };
         let found = state.position().applied;

@@ -172,6 +172,16 @@ fn a_cut_overwritten_or_missing_segment_costs_only_the_entries_from_there_on() {
 }
 
 #[test]
+fn garbage_over_the_end_of_the_log_is_reported_without_a_hint() {
+    let disk = member(&[30]);
+    disk.remove("committed").expect("the disk works");
+    let (_, name, last) = places(&disk).pop().expect("the log has entries");
+    disk.damage(&name, |bytes| bytes[last.start..].fill(0xAA));
+    let (kept, findings) = salvaged(&disk).expect("the rest is intact");
+    assert!(kept < LAST && findings.loss.is_some(), "{findings:?}");
+}
+
+#[test]
 fn an_older_snapshot_or_the_archive_replaces_a_damaged_snapshot() {
     let disk = member(&[20, 40]);
     disk.rename(&segment_name(1), &archive_name(1, Index(1))).expect("the disk works");

@@ -12,7 +12,7 @@ use crate::server::node::storage::corruption::{Damage, resource_remedy};
 use crate::server::node::storage::disk::{Disk, DiskFile};
 use crate::server::node::storage::layout::{archive_of, segment_name, segment_number};
 use crate::server::node::storage::wal::segment::{
-    ALIGNMENT, Frame, HEADER_BYTES, Header, MAGIC, batch_named_at, frame_at,
+    ALIGNMENT, FRAME_HEADER_BYTES, Frame, HEADER_BYTES, Header, MAGIC, batch_named_at, frame_at,
 };
 use crate::server::node::storage::wal::{Base, Wal};
 
@@ -199,7 +199,9 @@ impl<V: FnMut(Option<Write<Bytes>>)> Scan<V> {
             self.damages.push(corrupt(offset, used_bytes.max(unreadable_end)));
         }
         let is_cut = !bytes.len().is_multiple_of(ALIGNMENT);
-        let has_more = is_cut || unreadable_end > offset || batch_named_at(bytes, offset) == self.next_batch;
+        // Without the end marker, any bytes here may be what is left of a batch.
+        let has_remains = bytes.iter().skip(offset).take(FRAME_HEADER_BYTES).any(|byte| *byte != 0);
+        let has_more = is_cut || unreadable_end > offset || has_remains;
         has_batches && (is_marked || !has_more)
     }
 }
