@@ -20,7 +20,7 @@ use crate::server::node::disk::{Directory, Disk, ETCD_DIRECTORY, ETCD_REMEDY, is
 use crate::server::node::etcd::layout::{Comparison, compare as compare_etcd, existing_directory};
 use crate::server::node::member::{self, Identity, Record};
 use crate::server::node::membership::admission::saved_positions;
-use crate::server::node::storage::bootstrap::is_unused;
+use crate::server::node::storage::bootstrap::{is_recovering, is_unused};
 use crate::server::node::storage::contents::{Contents, contents};
 use crate::server::node::storage::corruption::{
     Corruption, DEVICE_FAILED, Kind, REPLACE, REPLACE_OR_SALVAGE, mentions, system_remedy,
@@ -158,6 +158,12 @@ pub(super) fn examine(place: &str, findings: &mut Vec<Finding>) -> io::Result<Op
     // A corrupt `member` file is reported below.
     if let Ok(Some(work)) = Unfinished::find(&disk) {
         findings.push(Finding::new(place, Problem::UnfinishedRestore, work.reason(), work.remedy()));
+        return Ok(None);
+    }
+    if is_recovering(&disk).unwrap_or_default() {
+        let reason = "a recovery of this directory did not finish";
+        let remedy = "Keep the data directory, and start the member. It completes the recovery";
+        findings.push(Finding::new(place, Problem::UnfinishedRestore, reason, remedy));
         return Ok(None);
     }
     let record = Record::read(&disk);

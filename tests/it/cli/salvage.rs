@@ -160,3 +160,15 @@ fn a_stray_file_does_not_stop_the_salvage_of_a_directory_without_its_member_file
     succeed_in(scratch.path(), &format!("{RECOVER} --salvage"));
     assert_serves(&scratch, KEYS);
 }
+
+#[test]
+fn the_doctor_does_not_advise_to_empty_a_directory_whose_recovery_is_unfinished() {
+    let scratch = filled("salvage-unfinished", &[]);
+    succeed_in(scratch.path(), RECOVER);
+    // This undoes the last step of the recovery.
+    let log = scratch.join(format!("member/log-{:020}", 1));
+    fs::rename(log, scratch.join("member/recovered")).expect("the directory is writable");
+    let (_, report) = run_in(scratch.path(), "doctor member");
+    assert!(report.contains("completes the recovery") && !report.contains("--replace"), "{report}");
+    assert_serves(&scratch, KEYS);
+}

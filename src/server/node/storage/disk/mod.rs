@@ -250,7 +250,8 @@ pub(crate) fn access_remedy(error: &io::Error) -> &'static str {
             ". Create the directory if it is missing, and give it to the member's user with `chown -R`"
         }
         io::ErrorKind::ReadOnlyFilesystem => {
-            ". Under systemd, the directory must be in the unit's ReadWritePaths, and exist when the unit starts"
+            ". Under systemd, the directory must be in the unit's ReadWritePaths, and exist when the unit starts. \
+             If the kernel has made the file system read-only after an error, keep the directory and check the file system"
         }
         _ => "",
     }
