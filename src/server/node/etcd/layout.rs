@@ -12,6 +12,8 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
+use xxhash_rust::xxh3::xxh3_64;
+
 use super::bolt::Database;
 use super::scratch::{self, Scratch};
 use super::{export, wal};
@@ -86,6 +88,15 @@ pub(crate) struct Fingerprint {
     modified_seconds: u64,
 }
 
+/// The content of a fingerprint's file, which is JSON.
+#[derive(serde::Serialize, serde::Deserialize)]
+struct Recorded {
+    #[serde(flatten)]
+    fingerprint: Fingerprint,
+    /// Release 0.1.3 omits and ignores it.
+    checksum: Option<u64>,
+}
+
 /// How a database compares with the one that was converted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Comparison {
@@ -148,16 +159,26 @@ impl Fingerprint {
 
     /// Durably writes the fingerprint. The file gets the database's time, so that it shows when a copy loses the times.
     pub(crate) fn write(&self, mut file: File) -> io::Result<()> {
-        file.write_all(&serde_json::to_vec(self)?)?;
+        let recorded = Recorded { fingerprint: *self, checksum: Some(self.checksum()?) };
+        file.write_all(&serde_json::to_vec(&recorded)?)?;
         file.set_modified(UNIX_EPOCH + std::time::Duration::from_secs(self.modified_seconds))?;
         file.sync_all()
     }
 
+    fn checksum(&self) -> io::Result<u64> {
+        Ok(xxh3_64(&serde_json::to_vec(self)?))
+    }
+
     /// Compares this fingerprint with the one in a file.
     fn compare(&self, file: &File) -> io::Result<Comparison> {
-        let recorded: Fingerprint = serde_json::from_reader(file)?;
+        let Recorded { fingerprint: recorded, checksum } = serde_json::from_reader(file)?;
         if *self == recorded {
             return Ok(Comparison::Same);
+        }
+        // The remedies for a changed database discard data, so a corrupt record must not lead to them.
+        if checksum.is_some() && checksum != Some(recorded.checksum()?) {
+            let reason = "the file is corrupt. Restore a copy of it, or replace this member";
+            return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
         }
         let has_same_content = *self == Fingerprint { modified_seconds: self.modified_seconds, ..recorded };
         // The fingerprint's own file got the recorded time. A restore leaves that file alone, and a copy of the whole
@@ -182,6 +203,11 @@ mod tests {
         fs::create_dir(data.path.join(CONVERTED)).expect("the directory is writable");
         fs::write(data.path.join(CONVERTED).join(FINGERPRINT), "{").expect("the directory is writable");
         let error = compare(&data.path).expect_err("the fingerprint is corrupt").to_string();
+        assert!(error.contains(FINGERPRINT), "{error}");
+
+        let altered = r#"{"transaction":7,"size_bytes":1,"modified_seconds":1,"checksum":1}"#;
+        fs::write(data.path.join(CONVERTED).join(FINGERPRINT), altered).expect("the directory is writable");
+        let error = compare(&data.path).expect_err("the checksum does not match").to_string();
         assert!(error.contains(FINGERPRINT), "{error}");
 
         // A directory can be opened, but not read. Its entries make it as long as a meta page.
