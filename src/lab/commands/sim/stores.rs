@@ -1,7 +1,9 @@
 //! `dkv sim stores`: runs the storage code through the faults of many seeds, or prints the steps of one.
 
+use std::env;
 use std::process::ExitCode;
 
+use nix::unistd::{AccessFlags, access};
 use serde::Serialize;
 
 use crate::cli::interrupt;
@@ -52,6 +54,11 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
             USAGE,
             &format_args!("--only {only} goes beyond --steps {steps}: steps are counted from 0"),
         );
+    }
+    // A directory that cannot be used would look like a failure of a seed.
+    let temporary = env::temp_dir();
+    if let Err(error) = access(&temporary, AccessFlags::W_OK) {
+        return fail(USAGE, &format_args!("cannot write to {}: {error}. Set TMPDIR", temporary.display()));
     }
     interrupt::watch();
     let plan = |seed| Plan { seed, steps, only: only.clone() };
