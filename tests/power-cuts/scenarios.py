@@ -186,10 +186,14 @@ class Copy(Scenario):
     def leave_member_behind(self) -> None:
         peer = self.peers[0]
         first_index = int(peer.call("maintenance/status")["raftIndex"])
-        while not self.is_purged(first_index):
+
+        def has_purged_after_more_writes() -> bool:
             peer.command("bench", "put", "--seconds", "1", "--clients", "8", "--keys", "100", "--value-bytes", "16")
             # The history would make the copy large, and slow under emulation.
             peer.call("kv/compaction", revision=revision_of(peer.read_all()))
+            return self.is_purged(first_index)
+
+        wait_until("the peers have purged their logs", has_purged_after_more_writes)
         self.write(peer, 100)
 
     def is_purged(self, index: int) -> bool:
