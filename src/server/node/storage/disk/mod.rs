@@ -332,12 +332,13 @@ impl Directory {
         DirBuilder::new().recursive(true).mode(OWNER_ONLY_DIRECTORY).create(path)?;
         let mut options = OpenOptions::new();
         options.create(true).truncate(false).write(true).mode(OWNER_ONLY_FILE);
-        let lock = options.open(path.join(LOCK))?;
+        let lock_path = path.join(LOCK);
+        let lock = options.open(&lock_path).map_err(failed("open", &lock_path))?;
         match lock.try_lock() {
             Ok(()) => {
                 Ok(Directory { path: path.to_path_buf(), tracker: Some(Arc::new(Tracker::new(path, lock)?)) })
             }
-            Err(TryLockError::Error(error)) => Err(error),
+            Err(TryLockError::Error(error)) => Err(failed("lock", &lock_path)(error)),
             Err(TryLockError::WouldBlock) => {
                 let reason = "the directory is locked by another process";
                 Err(io::Error::new(io::ErrorKind::WouldBlock, reason))
@@ -448,7 +449,8 @@ impl Disk for Directory {
     fn open_direct(&self, name: &str) -> io::Result<fs::File> {
         let mut options = OpenOptions::new();
         options.read(true).write(self.tracker.is_some()).custom_flags(nix::fcntl::OFlag::O_DIRECT.bits());
-        let explain = |error: io::Error| io::Error::new(error.kind(), format!("direct I/O failed: {error}"));
+        let explain =
+            |error: io::Error| io::Error::new(error.kind(), format!("direct I/O failed for {name}: {error}"));
         options.open(self.path.join(name)).map_err(explain)
     }
 }

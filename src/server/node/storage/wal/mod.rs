@@ -56,7 +56,7 @@ use crate::core::raft::{Bytes, Durable, EntryId, HardState, SnapshotMeta, Write}
 use crate::core::storage::archive::Segment;
 use crate::server::node::storage::disk::tracking::BatchHeader;
 use crate::server::node::storage::disk::{Disk, DiskFile, explain_overwrite, is_full};
-use crate::server::node::storage::files::sync_found;
+use crate::server::node::storage::files::{evict, sync_found};
 use crate::server::node::storage::layout::segment_name;
 
 /// The default size of a segment. A larger batch gets a larger segment.
@@ -194,6 +194,7 @@ impl<D: Disk> Wal<D> {
     /// # Errors
     /// There is no log, it is damaged, or the disk failed. Nothing was changed.
     pub fn open(disk: D, segment_bytes: usize) -> Result<(Wal<D>, Durable<Bytes>), OpenError> {
+        sync_segments(&disk)?;
         let mut last_offset = None;
         let (summary, durable) = recovery::read(&disk, |batch| {
             if batch.begins_segment {
@@ -202,7 +203,7 @@ impl<D: Disk> Wal<D> {
                 last_offset = Some(batch.offset_bytes);
             }
         })?;
-        let file = make_durable(&disk, &summary, last_offset)?;
+        let file = rewrite_last_batch(&disk, &summary, last_offset)?;
         let Summary { log: id, end_bytes, next_batch, segments, .. } = summary;
         let capacity = usize::try_from(file.length_bytes()?).unwrap_or(usize::MAX);
         let wal = Wal {
@@ -386,17 +387,32 @@ impl<D: Disk> Wal<D> {
     }
 }
 
-/// Makes all that was read of a log durable, and returns its last segment. `last_offset` is that of the last batch with
-/// writes in that segment.
-fn make_durable<D: Disk>(disk: &D, summary: &Summary, last_offset: Option<usize>) -> io::Result<D::File> {
-    // The directory may be a fresh copy, which exists only in the page cache.
-    for older in summary.segments.iter().rev().skip(1) {
-        sync_found(&mut disk.open(&segment_name(older.number))?)?;
+/// Syncs the segments before they are read. They may be a fresh copy, or end with the batch of a killed process.
+fn sync_segments(disk: &impl Disk) -> io::Result<()> {
+    let mut numbers = recovery::segments(disk)?.peekable();
+    while let Some(number) = numbers.next() {
+        let mut file = disk.open(&segment_name(number))?;
+        sync_found(&mut file)?;
+        // Only the last segment is written. The start should read what the disk has of it, and not what a failed sync
+        // has left in the cache.
+        if let (None, Some(local)) = (numbers.peek(), file.as_local()) {
+            evict(local);
+        }
     }
+    // The previous process may have ended between a rename and its sync.
+    disk.sync_names()
+}
+
+/// Writes the last batch again, and returns its segment. `last_offset` is that of the last batch with writes in the last
+/// segment.
+fn rewrite_last_batch<D: Disk>(
+    disk: &D,
+    summary: &Summary,
+    last_offset: Option<usize>,
+) -> io::Result<D::File> {
     let mut file = disk.open(&summary.last_file())?;
-    sync_found(&mut file)?;
-    // After a failed sync, Linux keeps the batch readable and marks its pages as clean. Only a write makes a later sync
-    // store them. A batch begins when the previous one is durable, so no earlier batch can be in that state.
+    // After a failed sync, Linux keeps the batch readable and marks its pages as clean. An eviction is only advice, and
+    // only a write makes a later sync store them. A batch begins when the previous one is durable, so one is enough.
     if let Some(offset) = last_offset {
         let mut frame = vec![0; summary.end_bytes - offset];
         file.read_at(offset as u64, &mut frame)?;
@@ -412,8 +428,6 @@ fn make_durable<D: Disk>(disk: &D, summary: &Summary, last_offset: Option<usize>
         file.write_at(offset as u64, &frame).map_err(explain_overwrite)?;
         file.sync().map_err(explain_overwrite)?;
     }
-    // The previous process may have ended between a rename and its sync.
-    disk.sync_names()?;
     Ok(file)
 }
 
