@@ -12,7 +12,7 @@ use crate::core::kv::View;
 use crate::server::node::disk::Directory;
 use crate::server::node::disk::any::AnyDisk;
 use crate::server::node::storage::bootstrap::Survivor;
-use crate::server::node::storage::corruption::Damage;
+use crate::server::node::storage::corruption::{DEVICE_FAILED, Damage, mentions};
 use crate::server::node::storage::salvage::{Findings, Loss, salvage};
 
 /// The bump that the manual recommends. It exceeds the writes that any member can have missed.
@@ -30,8 +30,17 @@ pub(super) fn describe(survivor: &Survivor, findings: &Findings, skipped_revisio
     let revision = survivor.state.position().revision.0;
     let mut text = String::from_iter(damages.iter().map(|damage| format!("Damaged: {damage}.\n")));
     _ = writeln!(text, "The salvage keeps all writes up to entry {last}, at revision {revision}.");
+    if damages.iter().any(|damage| mentions(&damage.reason, DEVICE_FAILED)) {
+        _ = writeln!(
+            text,
+            "Warning: the disk has failed to read a part. A remount or a second try may save more."
+        );
+    }
     if let Some(file) = unverified {
-        _ = writeln!(text, "Warning: {file} is used unverified, because the log has lost its checksum.");
+        _ = writeln!(
+            text,
+            "Warning: {file} is used unverified, because the log has lost its checksum. Its values may be wrong."
+        );
     }
     let Some(Loss { entries_min, intact_entries }) = *loss else {
         return text + "This member is not known to have had a later entry.\n\n";
@@ -49,6 +58,14 @@ pub(super) fn describe(survivor: &Survivor, findings: &Findings, skipped_revisio
             text,
             "Warning: {writes} are lost, even if they were acknowledged. This member had at least {entries_min} later \
              entries, of which {intact_entries} are intact but cannot be used."
+        );
+    }
+    if survivor.committed != last {
+        let committed = survivor.committed;
+        _ = writeln!(
+            text,
+            "Warning: the damage may hide that a later leader replaced the entries after {committed}. The last revisions \
+             would then differ from those that clients have seen, and a backup at the same revision is the better one."
         );
     }
     // The lost writes may have turned authentication on, or taken rights away.

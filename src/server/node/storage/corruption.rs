@@ -134,7 +134,7 @@ impl From<Corruption> for io::Error {
 }
 
 /// A part of a directory that a salvage cannot use.
-#[derive(Clone, Debug, serde::Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
 pub(crate) struct Damage {
     pub(crate) file: String,
     pub(crate) offset_bytes: u64,

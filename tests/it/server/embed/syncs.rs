@@ -119,3 +119,19 @@ fn a_recovery_syncs_the_files_that_it_keeps() {
     let trace = traced(&scratch, "-e trace=fsync", "recover --force-new-cluster --yes data");
     assert!(trace.contains(&format!("/data/log-{:020}>", 1)), "{trace}");
 }
+
+#[test]
+fn a_salvage_repeats_a_failed_read_and_reports_one_that_fails_again() {
+    if !has("strace") {
+        return;
+    }
+    for (failing, is_reported) in [("3", false), ("3..4", true), ("4200..4201", true)] {
+        let scratch = Scratch::new("syncs-salvage");
+        Member::alone(&scratch.join("data"), &[]).stop();
+        let log = scratch.join(format!("data/log-{:020}", 1)).canonicalize().expect("the file exists");
+        let options = format!("-o /dev/null -P {} -e inject=pread64:error=EIO:when={failing}", log.display());
+        let report = traced(&scratch, &options, "recover --force-new-cluster --salvage --yes data");
+        assert!(report.contains("Done."), "{report}");
+        assert_eq!(report.contains("Input/output error"), is_reported, "{report}");
+    }
+}

@@ -97,11 +97,11 @@ pub(crate) fn salvage(disk: &AnyDisk) -> io::Result<(Survivor, Findings)> {
     let mut known = states.ends();
     known.extend(log.map(|log| hint.in_log(log)));
     let mut state = states.latest_verified(&mut findings.damages)?;
-    let mut continuation = continue_from(disk, log, &state, &known)?;
+    let mut continuation = continue_from(disk, log, &state, &known, &mut findings.damages)?;
     // A file without a checksum is the last resort.
     let reached = continuation.entries.last().map_or(state.position().applied, |entry| entry.id);
     if let Some((name, later)) = states.unverified_after(reached.index, &mut findings.damages)? {
-        continuation = continue_from(disk, log, &later, &known)?;
+        continuation = continue_from(disk, log, &later, &known, &mut findings.damages)?;
         findings.unverified = Some(name);
         state = later;
     }
@@ -142,13 +142,17 @@ fn continue_from(
     log: Option<u64>,
     state: &SharedEngine,
     committed: &[EntryId],
+    damages: &mut Vec<Damage>,
 ) -> io::Result<Continuation> {
     let mut fragments = Fragments::after(state.position().applied);
     committed.iter().for_each(|id| fragments.commit(*id));
-    Wal::scan(disk, log.unwrap_or_default(), |write| match write {
+    let mut found = Wal::scan(disk, log.unwrap_or_default(), |write| match write {
         Some(write) => fragments.replay(write),
         None => fragments.gap(),
     })?;
+    // A failing disk may not return what it returned the first time.
+    found.retain(|damage| !damages.contains(damage));
+    damages.extend(found);
     Ok(fragments.finish())
 }
 

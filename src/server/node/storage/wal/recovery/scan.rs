@@ -8,7 +8,7 @@ use std::io;
 
 use super::{decode_base, decode_writes};
 use crate::core::raft::{Bytes, Purge, Write};
-use crate::server::node::storage::corruption::{Damage, resource_remedy};
+use crate::server::node::storage::corruption::Damage;
 use crate::server::node::storage::disk::{Disk, DiskFile};
 use crate::server::node::storage::layout::{archive_of, segment_name, segment_number};
 use crate::server::node::storage::wal::segment::{
@@ -72,7 +72,11 @@ impl<D: Disk> Wal<D> {
                 scan.tail = None;
             }
             previous = Some(number);
-            let (bytes, unreadable_end) = read(disk, name, usize::MAX)?;
+            let (bytes, unreadable) = read(disk, name, usize::MAX)?;
+            let unreadable_end =
+                unreadable.as_ref().map_or(0, |part| part.offset_bytes + part.length_bytes) as usize;
+            // The batches in that part are reported with their size below.
+            scan.damages.extend(unreadable.map(|part| Damage { length_bytes: 0, ..part }));
             let header = scan.check_header(name, number, &bytes)?;
             let is_last = files.keys().next_back() == Some(&number);
             if !scan.read_batches(name, header, &bytes, unreadable_end) && is_last {
@@ -90,24 +94,23 @@ fn files(disk: &impl Disk) -> io::Result<BTreeMap<u64, String>> {
     Ok(disk.names()?.into_iter().filter_map(|name| Some((number(&name)?, name))).collect())
 }
 
-/// Reads the start of a file, with zeros for the blocks that the disk cannot read. Also returns where the last of those
-/// ends.
-fn read(disk: &impl Disk, name: &str, length_max: usize) -> io::Result<(Vec<u8>, usize)> {
+/// Reads the start of a file, with zeros for the blocks that the disk cannot read. Also returns the damage that spans
+/// those blocks.
+fn read(disk: &impl Disk, name: &str, length_max: usize) -> io::Result<(Vec<u8>, Option<Damage>)> {
     let file = disk.open(name)?;
     let length = usize::try_from(file.length_bytes()?).map_err(io::Error::other)?;
     let mut bytes = vec![0; length.min(length_max)];
-    let mut unreadable_end = 0;
+    let mut unreadable: Option<Damage> = None;
     for (offset, block) in (0..).step_by(BLOCK_BYTES).zip(bytes.chunks_mut(BLOCK_BYTES)) {
-        match file.read_at(offset as u64, block) {
-            Ok(()) => {}
-            Err(error) if resource_remedy(&error.to_string()).is_some() => return Err(error),
-            Err(_) => {
-                block.fill(0);
-                unreadable_end = offset + block.len();
-            }
-        }
+        // An error may pass, and every later entry depends on this block.
+        let outcome = file.read_at(offset, block).or_else(|_| file.read_at(offset, block));
+        let Err(error) = outcome else { continue };
+        block.fill(0);
+        let first = Damage { offset_bytes: offset, ..Damage::of_error(name, error)? };
+        let damage = unreadable.get_or_insert(first);
+        damage.length_bytes = offset + block.len() as u64 - damage.offset_bytes;
     }
-    Ok((bytes, unreadable_end))
+    Ok((bytes, unreadable))
 }
 
 /// The first intact frame from `offset` on that is not before the header's first batch, and its offset.
