@@ -4,6 +4,8 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use nix::errno::Errno;
+
 use crate::core::random::Random;
 use crate::server::node::storage::disk::any::{AnyDisk, AnyFile};
 use crate::server::node::storage::disk::simulated::{self, SimulatedDisk};
@@ -62,10 +64,16 @@ impl Fault {
         }
     }
 
+    /// The storage code tells errors apart by their kind and by the system's text, so this one has both.
     fn error(self) -> io::Error {
         let is_full = matches!(self, Fault::Full | Fault::SyncWithoutSpace);
-        let kind = if is_full { io::ErrorKind::StorageFull } else { io::ErrorKind::Other };
-        io::Error::new(kind, format!("injected {self:?}"))
+        let cause = io::Error::from(if is_full { Errno::ENOSPC } else { Errno::EIO });
+        io::Error::new(cause.kind(), format!("injected {self:?}: {cause}"))
+    }
+
+    /// Whether an error passes on that of this fault.
+    pub(super) fn has_caused(self, error: &io::Error) -> bool {
+        error.to_string().contains(&self.error().to_string())
     }
 
     pub(super) fn ends_process(self) -> bool {

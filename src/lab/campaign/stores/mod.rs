@@ -44,7 +44,7 @@ pub(crate) const STEPS: u64 = 150;
 /// What a run checks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Property {
-    /// A start and every later operation succeed, unless the disk has failed in the same process.
+    /// A start and every later operation succeed, or fail with the error of an injected fault.
     OnlyFaultsStop,
     /// A start finds all that an earlier process has acknowledged or has found itself.
     PromisesKept,

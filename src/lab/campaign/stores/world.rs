@@ -148,7 +148,8 @@ impl<'a> World<'a> {
             Ok(()) => {}
             Err(Stop::Failed(error)) => {
                 // A running member waits for space, and must not exit.
-                let is_explained = struck.iter().any(|fault| *fault != Fault::Full || needs_space);
+                let mut fatal = struck.iter().filter(|fault| **fault != Fault::Full || needs_space);
+                let is_explained = fatal.any(|fault| fault.has_caused(&error));
                 if !is_explained {
                     return Err(Stop::Failed(error));
                 }
