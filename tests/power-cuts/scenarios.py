@@ -326,7 +326,7 @@ class Restore(OfflineCommand):
         try:
             self.member.read_all()
         except Exited:
-            if had_ended or "restore" not in self.member.log().strip().rpartition("\n")[2]:
+            if had_ended or "did not finish" not in self.member.log().strip().rpartition("\n")[2]:
                 raise
             self.repeat()
             self.member.check(self.ledger)
