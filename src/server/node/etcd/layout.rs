@@ -116,8 +116,11 @@ pub(crate) fn compare(data: &Path) -> io::Result<Comparison> {
     }
     let fingerprint = match File::open(&path).and_then(|database| Fingerprint::of(&database)) {
         Ok(fingerprint) => fingerprint,
-        // The system has failed to read the file, which says nothing about its content.
-        Err(error) if error.raw_os_error().is_some() => return Err(in_file(&path)(error)),
+        // The system has failed to read the file, which says nothing about its content. No error of the system has one of
+        // the two kinds that the parser uses.
+        Err(error) if !matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::Other) => {
+            return Err(in_file(&path)(error));
+        }
         // Only a database with valid meta pages has a fingerprint, and the conversion fails without one. So a file that
         // has none is not the database that was converted.
         Err(_) => return Ok(Comparison::Changed),
