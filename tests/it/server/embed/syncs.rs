@@ -1,15 +1,20 @@
-//! The syncs of files that do not go through a `Disk`, as `strace` sees them.
+//! The syncs and evictions that a simulated disk cannot show, as `strace` sees them, and system calls that it makes fail.
 
 use std::fs;
 
 use crate::kit::programs::{has, program};
 use crate::kit::{Member, Scratch, dkv_path, free_address, output, printed};
 
+/// Runs a command under `strace` with these options. Returns what both have printed.
+fn traced(scratch: &Scratch, options: &str, line: &str) -> String {
+    let mut strace = program("strace");
+    strace.args(["-f", "-y"]).args(options.split(' ')).arg(dkv_path()).args(line.split(' '));
+    printed(&output(strace.current_dir(scratch.path())))
+}
+
 /// Runs a command that ends by itself, and checks that it has synced these paths and the directory around them.
 fn assert_syncs(scratch: &Scratch, line: &str, paths: &[&str]) {
-    let mut strace = program("strace");
-    strace.args(["-f", "-y", "-e", "trace=fsync", dkv_path()]).args(line.split(' '));
-    let trace = printed(&output(strace.current_dir(scratch.path())));
+    let trace = traced(scratch, "-e trace=fsync", line);
     for path in paths.iter().chain(&["."]) {
         let path = scratch.join(path).canonicalize().expect("the file exists");
         assert!(trace.contains(&format!("<{}>", path.display())), "{path:?} is not synced: {trace}");
@@ -61,13 +66,6 @@ fn a_relative_directory_works_below_a_closed_one() {
     assert!(outcome.status.success(), "{}", printed(&outcome));
 }
 
-/// Runs a command under `strace` with these options. Returns what both have printed.
-fn traced(scratch: &Scratch, options: &str, line: &str) -> String {
-    let mut strace = program("strace");
-    strace.args(["-f", "-y"]).args(options.split(' ')).arg(dkv_path()).args(line.split(' '));
-    printed(&output(strace.current_dir(scratch.path())))
-}
-
 #[test]
 fn a_start_forgets_what_a_failed_sync_may_have_left() {
     if !has("strace") {
@@ -104,7 +102,7 @@ fn a_restore_marks_its_directory_before_it_waits_for_the_disk() {
     let trace = traced(
         &scratch,
         "-e trace=fsync -e inject=fsync:signal=KILL",
-        "snapshot restore backup --data-dir data",
+        "snapshot restore backup --data-dir data --initial-cluster-token new",
     );
     assert!(scratch.join("data/dkv-restoring").exists(), "{trace}");
 }

@@ -177,8 +177,9 @@ fn garbage_over_the_end_of_the_log_is_reported_without_a_hint() {
     disk.remove("committed").expect("the disk works");
     let (_, name, last) = places(&disk).pop().expect("the log has entries");
     disk.damage(&name, |bytes| bytes[last.start..].fill(0xAA));
-    let (kept, findings) = salvaged(&disk).expect("the rest is intact");
-    assert!(kept < LAST && findings.loss.is_some(), "{findings:?}");
+    let (survivor, findings) = salvage(&AnyDisk::new(disk)).expect("the rest is intact");
+    assert_eq!(survivor.last, id(LAST - 1));
+    assert!(findings.loss.is_some(), "{findings:?}");
 }
 
 #[test]
