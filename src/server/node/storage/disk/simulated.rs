@@ -116,13 +116,19 @@ impl SimulatedDisk {
         for content in &mut state.files {
             content.write_back(random);
             content.unsynced.clear();
-            content.bytes.clone_from(&content.durable);
         }
         let changes = std::mem::take(&mut state.unsynced_names);
         let kept = random.below(changes.len() as u64 + 1) as usize;
         let mut names = state.durable_names.clone();
         changes.into_iter().take(kept).for_each(|change| change.apply(&mut names));
         state.durable_names.clone_from(&names);
+        for (number, content) in state.files.iter_mut().enumerate() {
+            if names.values().any(|named| *named == number) {
+                content.bytes.clone_from(&content.durable);
+            } else {
+                *content = Content::default();
+            }
+        }
         state.names = names;
         state.is_off = false;
         state.is_lying = false;
@@ -141,7 +147,12 @@ impl SimulatedDisk {
     #[cfg(feature = "std")]
     pub(crate) fn evict(&self, random: &mut Random) {
         const PAGE_BYTES: usize = 4096;
-        for content in self.state().files.iter_mut().filter(|content| content.unsynced.is_empty()) {
+        let State { files, names, .. } = &mut *self.state();
+        for number in names.values() {
+            let content = &mut files[*number];
+            if !content.unsynced.is_empty() {
+                continue;
+            }
             for (number, page) in content.bytes.chunks_mut(PAGE_BYTES).enumerate() {
                 if random.chance(500) {
                     continue;
