@@ -1,6 +1,7 @@
 //! The syncs and evictions that a simulated disk cannot show, as `strace` sees them, and system calls that it makes fail.
 
 use std::fs;
+use std::path::Path;
 
 use crate::kit::programs::{has, program};
 use crate::kit::{Member, Scratch, dkv_path, free_address, output, printed};
@@ -81,15 +82,18 @@ fn a_start_forgets_what_a_failed_sync_may_have_left() {
         free_address(),
         free_address()
     );
-    // The start ends when it first writes to the store, or when it first syncs the log.
-    for (file, failing) in [(store, "pwrite64"), (log, "fdatasync")] {
-        let options =
-            format!("-P {} -e trace=fadvise64,{failing} -e inject={failing}:error=EIO", file.display());
-        let trace = traced(&scratch, &options, &serve);
+    let start = |file: &Path, injection: &str| {
+        let trace = traced(&scratch, &format!("-P {} -e inject={injection}", file.display()), &serve);
         assert!(trace.contains(">, 0, 0, POSIX_FADV_DONTNEED"), "{trace}");
-        let names_file = trace.contains(&format!("{}: Input/output error", file.display()));
-        assert!(names_file && !trace.contains("with --replace"), "{trace}");
-    }
+        trace
+    };
+    // Both files leave the cache before their first write.
+    start(&store, "pwrite64:signal=KILL");
+    start(&log, "pwrite64:signal=KILL");
+
+    let trace = start(&log, "fdatasync:error=EIO");
+    assert!(trace.contains(&format!("cannot sync {}: Input/output error", log.display())), "{trace}");
+    assert!(trace.contains("Keep the data directory"), "{trace}");
 }
 
 #[test]
