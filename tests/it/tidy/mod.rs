@@ -69,7 +69,7 @@ const ARROWS: &[(&str, &str)] = &[
     ("embed", "raft kv machine shard replica storage requests node api proto client tls threads"),
     (
         "lab",
-        "embed raft kv codec machine checkpoint replica host cluster sim recording node api tls proto http1 client shard geo auth",
+        "embed raft kv codec machine state_machine checkpoint replica host apply cluster sim recording node api tls proto http1 client shard geo auth",
     ),
     (
         "cli",

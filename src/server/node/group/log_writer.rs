@@ -14,8 +14,7 @@ use crate::core::raft::{Bytes, Write};
 use crate::server::handoff::{Receiver, Sender, commit_in_groups};
 use crate::server::node::metrics::Metrics;
 use crate::server::node::metrics::slowness::Part;
-use crate::server::node::storage::disk::Disk;
-use crate::server::node::storage::preallocator::FULL_DISK_PAUSE;
+use crate::server::node::storage::disk::{Disk, FULL_DISK_PAUSE};
 use crate::server::node::storage::pulse::Pulse;
 use crate::server::node::storage::wal::{AppendError, Wal};
 

@@ -5,8 +5,6 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use super::disk::DiskFile;
-
 /// Adds the path to an error that lacks it, and keeps its kind.
 pub(crate) fn in_file(path: &Path) -> impl Fn(io::Error) -> io::Error + Copy {
     move |error| {
@@ -48,11 +46,6 @@ pub(crate) fn sync_tree(path: &Path) -> io::Result<()> {
     }
     let Ok(file) = File::open(path) else { return Ok(()) };
     file.sync_all().inspect_err(|_| evict(&file)).map_err(in_file(path))
-}
-
-/// Syncs a file that a start has found. If that fails, the next start must not read what the disk has rejected.
-pub(crate) fn sync_found(file: &mut impl DiskFile) -> io::Result<()> {
-    file.sync().inspect_err(|_| file.as_local().into_iter().for_each(evict))
 }
 
 /// Drops the clean pages of a file from the cache, and with them those that a failed sync has left.

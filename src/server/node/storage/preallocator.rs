@@ -4,14 +4,10 @@
 //! flight still fit. From then on, new writes are [refused](crate::core::raft::Refusal::NoRoom) and no client is left waiting.
 
 use std::thread;
-use std::time::Duration;
 
 use crate::server::handoff::{Publisher, Receiver, block_on};
-use crate::server::node::storage::disk::{Disk, is_full};
+use crate::server::node::storage::disk::{Disk, FULL_DISK_PAUSE, is_full};
 use crate::server::node::storage::wal::prepare_spare;
-
-/// The time between two attempts on a full disk.
-pub(crate) const FULL_DISK_PAUSE: Duration = Duration::from_millis(500);
 
 /// Preallocates a segment for each request, until the queue closes. `space` has version 1 once the disk is full, 2 when
 /// it has space again, and so on.

@@ -17,11 +17,12 @@ use std::ops::Deref;
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use self::naming::{failed, failed_on};
 pub use self::tracking::Tracker;
 use super::engine::EngineKind;
-use super::files::sync_path;
+use super::files::{evict, sync_path};
 use super::layout::{LOCK, MEMBER, store_of};
 
 /// A flat directory of files. Implement it to run a member on other storage.
@@ -177,6 +178,9 @@ impl<D: Disk, P: Deref<Target = D>> Disk for P {
     }
 }
 
+/// The time between two attempts on a full disk.
+pub(crate) const FULL_DISK_PAUSE: Duration = Duration::from_millis(500);
+
 /// Whether an operation failed because the disk or the user's quota is full.
 #[must_use]
 pub fn is_full(error: &io::Error) -> bool {
@@ -273,6 +277,11 @@ pub(crate) fn sync_parent(path: &Path) -> io::Result<()> {
 fn sync_directory(path: &Path) -> io::Result<()> {
     let synced = fs::File::open(path).and_then(|directory| directory.sync_all());
     synced.map_err(failed("sync", path))
+}
+
+/// Syncs a file that a start has found. If that fails, the next start must not read what the disk has rejected.
+pub(crate) fn sync_found(file: &mut impl DiskFile) -> io::Result<()> {
+    file.sync().inspect_err(|_| file.as_local().into_iter().for_each(evict))
 }
 
 /// `path` and its ancestors, as far as they do not exist. The innermost comes first.

@@ -15,8 +15,7 @@ use lsm_tree::compaction::{Choice, CompactionStrategy, Leveled};
 
 use super::store::Role;
 use super::versions::Versions;
-use crate::server::node::storage::disk::{free_bytes, is_full, require_space};
-use crate::server::node::storage::preallocator::FULL_DISK_PAUSE;
+use crate::server::node::storage::disk::{FULL_DISK_PAUSE, free_bytes, is_full, require_space};
 use crate::server::threads;
 
 /// The size of level 1. Each further level is ten times as large.

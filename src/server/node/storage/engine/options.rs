@@ -4,7 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use crate::core::apply::BACKLOG_FLUSHES;
-use crate::server::node::storage::preallocator::FULL_DISK_PAUSE;
+use crate::server::node::storage::disk::FULL_DISK_PAUSE;
 
 /// Where a member keeps its keys. The members of one cluster may differ.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

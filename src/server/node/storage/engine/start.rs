@@ -19,8 +19,8 @@ use crate::server::node::storage::corruption::{
     GO_ON_WITHOUT, REPLACE_STORE, resource_remedy, system_remedy,
 };
 use crate::server::node::storage::disk::any::AnyDisk;
-use crate::server::node::storage::disk::{Directory, Disk, DiskFile, is_full};
-use crate::server::node::storage::files::{evict, sync_found, sync_tree};
+use crate::server::node::storage::disk::{Directory, Disk, DiskFile, is_full, sync_found};
+use crate::server::node::storage::files::{evict, sync_tree};
 use crate::server::node::storage::layout::{
     BOOTSTRAP, UNFINISHED_NAMES, image_end, image_name, is_settings_file, is_snapshot, snapshot_end, store_of,
 };

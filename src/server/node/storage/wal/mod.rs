@@ -55,8 +55,8 @@ use crate::core::codec::{Wire, Writer};
 use crate::core::raft::{Bytes, Durable, EntryId, HardState, SnapshotMeta, Write};
 use crate::core::storage::archive::Segment;
 use crate::server::node::storage::disk::tracking::BatchHeader;
-use crate::server::node::storage::disk::{Disk, DiskFile, explain_overwrite, is_full};
-use crate::server::node::storage::files::{evict, sync_found};
+use crate::server::node::storage::disk::{Disk, DiskFile, explain_overwrite, is_full, sync_found};
+use crate::server::node::storage::files::evict;
 use crate::server::node::storage::layout::segment_name;
 
 /// The default size of a segment. A larger batch gets a larger segment.
