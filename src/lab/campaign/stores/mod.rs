@@ -247,6 +247,16 @@ mod tests {
         assert_eq!(lines(&plan(1)), first);
     }
 
+    #[test]
+    fn a_snapshot_that_a_start_has_removed_stays_removed_after_a_power_cut() {
+        let only = Some([62, 74, 75, 76].into_iter().collect());
+        let lines = lines(&Plan { only, ..plan(20_270_105_001_645) });
+        let failure = lines.iter().position(|line| line.contains("injected FailedSync"));
+        let failure = failure.expect("the snapshot has its name, but no record in the log");
+        assert!(lines[failure + 2].contains("a process starts"), "{lines:#?}");
+        assert!(lines[failure + 3].contains("the power is cut"), "{lines:#?}");
+    }
+
     /// `.ci/run` has more seeds, with an optimised build.
     #[test]
     #[ignore = "gate"]

@@ -240,7 +240,7 @@ pub(crate) fn open(
     remove_unfinished(&stores.disk)?;
     sync_state(&stores.disk)?;
     let engine = if stores.options.is_on_disk() { Engine::OnDisk } else { Engine::InMemory(quota_bytes) };
-    store::open(&mut Files(stores), log, engine).map_err(|refusal| match refusal {
+    let opened = store::open(&mut Files(stores), log, engine).map_err(|refusal| match refusal {
         Refusal::Failed(error) => error,
         Refusal::Missing(problems) => missing(&problems, &log.snapshot).into(),
         Refusal::LogIsShort(applied) => {
@@ -258,7 +258,11 @@ pub(crate) fn open(
             );
             io::Error::other(reason).into()
         }
-    })
+    })?;
+    // A removed snapshot or copy may be ahead of the log. If a power cut brought it back, a salvage would conclude that
+    // the log has lost its end.
+    stores.disk.sync_names()?;
+    Ok(opened)
 }
 
 /// Removes the files that a crash has left unfinished. One that stays only takes space, so the start goes on.
