@@ -11,7 +11,7 @@
 //! | [`member`] | one process: its start, and its work on its own files |
 //! | [`transfers`] | the snapshots and copies that it gets from a leader |
 //! | [`space`] | the bounds on its files |
-//! | [`world`] | ends and starts processes, and restores and recovers directories |
+//! | [`supervisor`] | ends and starts processes, and restores and recovers directories |
 //!
 //! Left out: the order between the server's threads, which the engine's model checks, and corruption of durable bytes.
 
@@ -20,8 +20,8 @@ mod history;
 mod member;
 mod plan;
 mod space;
+mod supervisor;
 mod transfers;
-mod world;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -32,7 +32,7 @@ use serde::Serialize;
 
 use self::plan::Files;
 pub(crate) use self::plan::Plan;
-use self::world::World;
+use self::supervisor::Supervisor;
 use super::format::grouped;
 use super::trial::{NO_PANIC, catch};
 use super::{Campaign, seeds};
@@ -176,12 +176,12 @@ fn run_on(
     totals: &mut Totals,
     show: &mut dyn FnMut(fmt::Arguments<'_>),
 ) -> Result<(), Stop> {
-    let mut world = World::new(plan.sizes(files), files, &mut totals.situations, show)?;
+    let mut supervisor = Supervisor::new(plan.sizes(files), files, &mut totals.situations, show)?;
     for number in plan.numbers() {
         totals.steps += 1;
-        world.step(plan.step(number))?;
+        supervisor.step(plan.step(number))?;
     }
-    world.finish(plan.last_random())
+    supervisor.finish(plan.last_random())
 }
 
 /// Runs the plans of a campaign's seeds until the first failure or an interrupt, and shrinks that failure.

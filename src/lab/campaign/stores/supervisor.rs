@@ -61,7 +61,7 @@ impl Drop for Site {
     }
 }
 
-pub(super) struct World<'a> {
+pub(super) struct Supervisor<'a> {
     /// `None` between two processes. It comes before the site, so that it ends first.
     member: Option<Member>,
     disk: FaultyDisk,
@@ -74,14 +74,14 @@ pub(super) struct World<'a> {
     show: &'a mut dyn FnMut(fmt::Arguments<'_>),
 }
 
-impl<'a> World<'a> {
+impl<'a> Supervisor<'a> {
     /// The directory of a member that was admitted and has no entries yet.
     pub(super) fn new(
         sizes: Sizes,
         files: Files,
         situations: &'a mut Situations,
         show: &'a mut dyn FnMut(fmt::Arguments<'_>),
-    ) -> io::Result<World<'a>> {
+    ) -> io::Result<Supervisor<'a>> {
         let faults = Faults::new(sizes.history_seed);
         let (site, disk) = Site::create(files, &faults)?;
         let log = Durable::genesis(ID, Configuration::of_voters([ID]));
@@ -91,7 +91,7 @@ impl<'a> World<'a> {
         let history = History::new(sizes.history_seed);
         let context = Context { sizes, history, promises, highest_uncommitted: Index::ZERO, situations };
         let engine = sizes.first_engine;
-        Ok(World {
+        Ok(Supervisor {
             member: None,
             disk,
             site,
