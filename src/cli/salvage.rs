@@ -56,8 +56,8 @@ pub(super) fn describe(survivor: &Survivor, findings: &Findings, skipped_revisio
     } else {
         _ = writeln!(
             text,
-            "Warning: {writes} are lost, even if they were acknowledged. This member had at least {entries_min} later \
-             entries, of which {intact_entries} are intact but cannot be used."
+            "Warning: {writes} are lost, even if they were acknowledged. Later entries that this member had: at least \
+             {entries_min}. Intact but unusable among them: {intact_entries}."
         );
     }
     if survivor.committed != last {
