@@ -4,8 +4,9 @@ use std::process::ExitCode;
 
 use serde::Serialize;
 
+use super::exit_status;
 use crate::cli::interrupt;
-use crate::cli::output::{FAILED, fail_with_report, json, print};
+use crate::cli::output::{json, print};
 use crate::lab::campaign::format::grouped;
 use crate::lab::campaign::progress::{Progress, ProgressReport};
 use crate::lab::campaign::wal::Tally;
@@ -85,9 +86,5 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
              crash, {torn} of them after an interrupted batch\n"
         ))
     };
-    match (failure, printed) {
-        (Some(failure), _) => fail_with_report(FAILED, &failure),
-        (None, _) if is_interrupted => ExitCode::from(interrupt::STATUS),
-        (None, printed) => printed.map_or_else(|status| status, |()| ExitCode::SUCCESS),
-    }
+    exit_status(failure.as_ref(), is_interrupted, printed)
 }

@@ -8,7 +8,7 @@ mod stores;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::{fs, thread};
+use std::{fmt, fs, thread};
 
 use self::replay::Replay;
 use crate::cli::interrupt;
@@ -65,6 +65,23 @@ pub(crate) struct Arguments {
     /// Print every step of the replay
     #[arg(long, requires = "replay")]
     trace: bool,
+}
+
+/// The flags that the simulations of servers and of stores share.
+#[derive(clap::Args, Debug)]
+struct SharedFlags {
+    /// First seed, decimal or hexadecimal with 0x
+    #[arg(long, default_value = "0", value_parser = seed)]
+    seed: u64,
+    /// Number of threads [default: one per core]
+    #[arg(long, value_parser = clap::value_parser!(u64).range(1..=1024))]
+    threads: Option<u64>,
+    /// Print every step of the first seed, and run no other
+    #[arg(long, conflicts_with_all = ["json", "threads"])]
+    trace: bool,
+    /// Print one JSON object
+    #[arg(long)]
+    json: bool,
 }
 
 #[derive(clap::Subcommand, Debug)]
@@ -125,6 +142,20 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
 
 fn cores() -> u64 {
     thread::available_parallelism().map_or(1, |cores| cores.get() as u64)
+}
+
+/// Reports the failure of a seed. It counts even if the run was interrupted, or its summary could not be printed.
+fn exit_status(
+    failure: Option<&impl fmt::Display>,
+    is_interrupted: bool,
+    printed: Result<(), ExitCode>,
+) -> ExitCode {
+    match (failure, printed) {
+        (Some(failure), _) => fail_with_report(FAILED, failure),
+        (None, _) if is_interrupted => ExitCode::from(interrupt::STATUS),
+        (None, Err(status)) => status,
+        (None, Ok(())) => ExitCode::SUCCESS,
+    }
 }
 
 /// Writes the file of `--report`, if one is wanted.

@@ -5,28 +5,12 @@ use std::process::ExitCode;
 
 use serde::Serialize;
 
+use super::{SharedFlags, exit_status};
 use crate::cli::interrupt;
-use crate::cli::output::{FAILED, USAGE, fail, fail_with_report, json, print};
+use crate::cli::output::{USAGE, fail, json, print};
 use crate::lab::campaign::Campaign;
 use crate::lab::campaign::servers::{self, Length, Totals};
 use crate::sim::servers::{Feature, Features, PRESET_ROUNDS, Plan, Turns};
-
-/// The flags of all three commands.
-#[derive(clap::Args, Debug)]
-struct Shared {
-    /// First seed, decimal or hexadecimal with 0x
-    #[arg(long, default_value = "0", value_parser = super::seed)]
-    seed: u64,
-    /// Number of threads [default: one per core]
-    #[arg(long, value_parser = clap::value_parser!(u64).range(1..=1024))]
-    threads: Option<u64>,
-    /// Print every step of the first seed, and run no other
-    #[arg(long, conflicts_with_all = ["json", "threads"])]
-    trace: bool,
-    /// Print one JSON object
-    #[arg(long)]
-    json: bool,
-}
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Arguments {
@@ -51,7 +35,7 @@ pub(super) struct Arguments {
     #[arg(long, value_name = "LIST", requires = "rounds")]
     turns: Option<Turns>,
     #[command(flatten)]
-    shared: Shared,
+    shared: SharedFlags,
 }
 
 #[derive(clap::Args, Debug)]
@@ -60,7 +44,7 @@ pub(super) struct PresetArguments {
     #[arg(long, value_name = "COUNT", default_value_t = 200, value_parser = clap::value_parser!(u64).range(1..))]
     seeds: u64,
     #[command(flatten)]
-    shared: Shared,
+    shared: SharedFlags,
 }
 
 #[derive(Serialize)]
@@ -94,13 +78,13 @@ pub(super) fn run_preset(feature: Feature, PresetArguments { seeds, shared }: &P
 }
 
 fn simulate(
-    shared: &Shared,
+    shared: &SharedFlags,
     seeds: u64,
     plan: &(dyn Fn(u64) -> Plan + Sync),
     length: Length,
     is_preset: bool,
 ) -> ExitCode {
-    let Shared { seed, threads, trace, json } = *shared;
+    let SharedFlags { seed, threads, trace, json } = *shared;
     interrupt::watch();
     let mut totals = Totals::default();
     let mut printed = Ok(());
@@ -131,9 +115,5 @@ fn simulate(
             totals.situations()
         )
     };
-    match (&totals.failure, printed.and_then(|()| print(&summary))) {
-        (Some(failure), _) => fail_with_report(FAILED, failure),
-        (None, _) if interrupted => ExitCode::from(interrupt::STATUS),
-        (None, printed) => printed.map_or_else(|status| status, |()| ExitCode::SUCCESS),
-    }
+    exit_status(totals.failure.as_ref(), interrupted, printed.and_then(|()| print(&summary)))
 }

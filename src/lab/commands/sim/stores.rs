@@ -6,17 +6,15 @@ use std::process::ExitCode;
 use nix::unistd::{AccessFlags, access};
 use serde::Serialize;
 
+use super::{SharedFlags, exit_status};
 use crate::cli::interrupt;
-use crate::cli::output::{FAILED, USAGE, fail, fail_with_report, json, print};
+use crate::cli::output::{USAGE, fail, json, print};
 use crate::lab::campaign::Campaign;
 use crate::lab::campaign::stores::{self, Plan, Totals};
 use crate::sim::servers::Turns;
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Arguments {
-    /// First seed, decimal or hexadecimal with 0x
-    #[arg(long, default_value = "0", value_parser = super::seed)]
-    seed: u64,
     /// Number of seeds
     #[arg(long, value_name = "COUNT", default_value_t = 1000, value_parser = clap::value_parser!(u64).range(1..))]
     seeds: u64,
@@ -26,15 +24,8 @@ pub(super) struct Arguments {
     /// Run only these steps, counted from 0, as in 3,10-12, or none
     #[arg(long, value_name = "LIST")]
     only: Option<Turns>,
-    /// Number of threads [default: one per core]
-    #[arg(long, value_parser = clap::value_parser!(u64).range(1..=1024))]
-    threads: Option<u64>,
-    /// Print every step of the first seed, and run no other
-    #[arg(long, conflicts_with_all = ["json", "threads"])]
-    trace: bool,
-    /// Print one JSON object
-    #[arg(long)]
-    json: bool,
+    #[command(flatten)]
+    shared: SharedFlags,
 }
 
 #[derive(Serialize)]
@@ -45,7 +36,8 @@ struct TotalsJson<'a> {
 }
 
 pub(super) fn run(arguments: &Arguments) -> ExitCode {
-    let Arguments { seed, seeds, steps, ref only, threads, trace, json } = *arguments;
+    let Arguments { seeds, steps, ref only, ref shared } = *arguments;
+    let SharedFlags { seed, threads, trace, json } = *shared;
     // A replay that silently left out steps would pass, and look like a fixed bug.
     if let Some(only) = only
         && only.before(steps) != *only
@@ -78,9 +70,5 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
         let verdict = if totals.failure.is_none() { "no property was violated\n" } else { "" };
         format!("{prefix}{totals}{verdict}")
     };
-    match (&totals.failure, printed.and_then(|()| print(&summary))) {
-        (Some(failure), _) => fail_with_report(FAILED, failure),
-        (None, _) if interrupted => ExitCode::from(interrupt::STATUS),
-        (None, printed) => printed.map_or_else(|status| status, |()| ExitCode::SUCCESS),
-    }
+    exit_status(totals.failure.as_ref(), interrupted, printed.and_then(|()| print(&summary)))
 }
