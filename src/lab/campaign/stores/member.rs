@@ -64,6 +64,8 @@ pub(super) struct Member {
     /// The views of long reads.
     pub(super) readers: Vec<SharedEngine>,
     pub(super) copying: Option<Copying>,
+    /// The last entries of the copies that this process has discarded for lack of space. Their removal is not synced.
+    pub(super) discarded_copies: Vec<EntryId>,
 }
 
 impl Promises {
@@ -151,6 +153,7 @@ impl Member {
             writer,
             readers: Vec::new(),
             copying: None,
+            discarded_copies: Vec::new(),
         };
         member.update_member_file(context)?;
         Ok(member)

@@ -257,6 +257,14 @@ mod tests {
         assert!(lines[failure + 3].contains("the power is cut"), "{lines:#?}");
     }
 
+    #[test]
+    fn a_copy_whose_name_cannot_be_synced_leaves_no_image() {
+        let only = Some([2, 6, 10, 12, 22, 23, 26].into_iter().collect());
+        let totals = trace(&Plan { only, ..plan(20_270_105_006_117) }, &mut |_| ());
+        assert!(totals.failure.is_none(), "{:?}", totals.failure);
+        assert!(totals.situations.0.contains_key("copies_without_space"), "{totals}");
+    }
+
     /// `.ci/run` has more seeds, with an optimised build.
     #[test]
     #[ignore = "gate"]

@@ -97,6 +97,17 @@ impl Member {
         Ok(Demand::default())
     }
 
+    pub(super) fn images(&self) -> io::Result<Vec<String>> {
+        let (images, _) = measure(&self.disk.disk, |name| image_end(name).is_some())?;
+        Ok(images)
+    }
+
+    /// Checks that a copy which did not fit has left no image on the full disk.
+    pub(super) fn check_no_new_image(&self, before: &[String]) -> Result<(), Stop> {
+        let images = self.images()?;
+        Property::SpaceBounded.require(images == before, || format!("a discarded copy leaves {images:?}"))
+    }
+
     fn check_little_is_left(&self, context: &mut Context<'_>) -> Result<(), Stop> {
         let disk = &self.disk.disk;
         let require = |holds: bool, names: &[String]| {

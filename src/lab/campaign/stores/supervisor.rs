@@ -314,7 +314,9 @@ impl<'a> Supervisor<'a> {
 
     /// Makes the directory that of a new cluster, as `dkv recover` does.
     fn recover(&mut self, random: &mut Random) -> Result<(), Stop> {
-        let last = self.stop_with_backup(random)?.position().applied;
+        let member = self.member.as_ref().expect("the member runs");
+        let discarded_copies = member.discarded_copies.clone();
+        let mut last = self.stop_with_backup(random)?.position().applied;
         // Only a salvage can open a store outside a real directory.
         let can_read = self.files == Files::Real || !is_checkpoint(&self.context.promises.log.snapshot);
         let state = if random.chance(500) && can_read {
@@ -326,6 +328,11 @@ impl<'a> Supervisor<'a> {
             // After a power cut the end marker may be missing, and the salvage must then warn of a possible loss.
             let lost_entries = findings.loss.map_or(0, |loss| loss.entries_min);
             Property::PromisesKept.require(lost_entries == 0, detail)?;
+            // A power cut may bring back a complete copy. It has committed entries that the log lacks, so the salvage
+            // must prefer it.
+            if survivor.last > last && discarded_copies.contains(&survivor.last) {
+                last = survivor.last;
+            }
             survivor.state
         };
         let found = state.position().applied;

@@ -143,6 +143,7 @@ impl Member {
         if random.chance(700) {
             copying.donor.advance(random.between(1, LEAD_ENTRIES_MAX), context)?;
         }
+        let images_before = self.images()?;
         match copying.fetch(random.between(1, PIECES_MAX), &self.stores) {
             Ok(true) => {}
             Ok(false) => {
@@ -151,7 +152,9 @@ impl Member {
             }
             Err(error) if is_full(&error) => {
                 context.situations.count("copies_without_space");
-                return Ok(copying.discard_copy()?);
+                self.discarded_copies.push(copying.donor.machine.applied());
+                copying.discard_copy()?;
+                return self.check_no_new_image(&images_before);
             }
             Err(error) => return Err(error.into()),
         }

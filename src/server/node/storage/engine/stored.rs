@@ -238,8 +238,16 @@ impl StoredEngine {
             drop(disk.remove(IMAGE_WRITING));
             return Err(error);
         }
-        disk.rename(IMAGE_WRITING, &image_name(self.position().applied))?;
-        disk.sync_names()
+        let name = image_name(self.position().applied);
+        // The log may rely on an earlier image of the same entry.
+        let is_new = !disk.names()?.contains(&name);
+        disk.rename(IMAGE_WRITING, &name)?;
+        let synced = disk.sync_names();
+        if synced.is_err() && is_new {
+            // On a full disk the member goes on, and each further attempt would leave another image.
+            drop(disk.remove(&name));
+        }
+        synced
     }
 
     /// Ends the engine and removes its store. No view of it may be left.
