@@ -122,6 +122,8 @@ pub struct Wal<D: Disk> {
     capacity: usize,
     offset: usize,
     next_batch: u64,
+    /// Whether the disk may have the header of an earlier process's torn batch where the next batch goes.
+    may_be_torn: bool,
     base: Base,
     buffer: Vec<u8>,
     /// The message of the first failure. After it, the log accepts no writes.
@@ -179,6 +181,7 @@ impl<D: Disk> Wal<D> {
             offset,
             // The first batch holds `base`.
             next_batch: 2,
+            may_be_torn: false,
             base,
             buffer: Vec::new(),
             failure: None,
@@ -215,6 +218,7 @@ impl<D: Disk> Wal<D> {
             capacity,
             offset: end_bytes,
             next_batch,
+            may_be_torn: true,
             base: Base::of(&durable),
             buffer: Vec::new(),
             failure: None,
@@ -233,6 +237,10 @@ impl<D: Disk> Wal<D> {
         // After a failure the content of the disk is unknown, so a later success would prove nothing.
         if let Some(failure) = &self.failure {
             return Err(AppendError::Failed(io::Error::other(failure.clone())));
+        }
+
+        if self.may_be_torn {
+            self.erase_torn_batch().map_err(AppendError::Failed)?;
         }
 
         // A batch is atomic through its one checksum, so it never spans two segments.
@@ -265,6 +273,18 @@ impl<D: Disk> Wal<D> {
         if writes.iter().any(|write| write.purge.is_some()) {
             self.publish(&mut self.archive.listing());
         }
+        Ok(())
+    }
+
+    /// Durably overwrites the header of a torn batch with the end marker.
+    ///
+    /// The next batch often has the same entries. If it were torn too, its sectors could complete the old batch, which
+    /// would then appear after a start has done without it. A start does not erase it, because one that refuses the log
+    /// must change nothing.
+    fn erase_torn_batch(&mut self) -> io::Result<()> {
+        self.mark_end()?;
+        self.file.sync().map_err(|error| self.fail(explain_overwrite(error)))?;
+        self.may_be_torn = false;
         Ok(())
     }
 

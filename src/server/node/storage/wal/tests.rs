@@ -432,3 +432,32 @@ fn a_log_does_not_go_on_with_a_segment_whose_successor_has_its_name() {
     let error = (1..).find_map(|index| wal.append(&[write_of_entry(index)]).err());
     assert!(matches!(error, Some(AppendError::Failed(_))), "{error:?}");
 }
+
+/// The two batches differ only in their first sector, which is all that the disk has of the first one.
+#[test]
+fn a_second_torn_batch_does_not_complete_the_first() {
+    let write = |first_byte: u8| {
+        let mut command = vec![7; 600];
+        command[0] = first_byte;
+        let payload = Payload::Command(Bytes::from(command));
+        Write { entries: vec![Entry { id: EntryId::new(Term(1), Index(1)), payload }], ..Write::default() }
+    };
+    let mut with_second = genesis();
+    with_second.apply(write(2));
+    for fail_at in 1..=4 {
+        for seed in 0..50 {
+            let disk = SimulatedDisk::new();
+            let mut wal = Wal::create(disk.clone(), 1, &genesis(), SEGMENT).expect("the disk works");
+            wal.append(&[write(1)]).expect("the disk works");
+            disk.damage(&segment_name(1), |bytes| bytes[512..].fill(0));
+            let (mut wal, found) = open(&disk).expect("the batch is only torn");
+            assert!(found == genesis());
+
+            disk.fail_at(disk.operations() + fail_at, Fault::PowerLoss);
+            drop(wal.append(&[write(2)]));
+            disk.crash(&mut Random::new(seed));
+            let (_, found) = open(&disk).expect("the batch is only torn");
+            assert!(found == genesis() || found == with_second, "operation {fail_at}, seed {seed}");
+        }
+    }
+}
