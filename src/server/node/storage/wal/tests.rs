@@ -448,8 +448,10 @@ fn a_second_torn_batch_does_not_complete_the_first() {
         for seed in 0..50 {
             let disk = SimulatedDisk::new();
             let mut wal = Wal::create(disk.clone(), 1, &genesis(), SEGMENT).expect("the disk works");
+            let (name, offset) = wal.end();
             wal.append(&[write(1)]).expect("the disk works");
-            disk.damage(&segment_name(1), |bytes| bytes[512..].fill(0));
+            // The simulated disk counts sectors from the start of a write.
+            disk.damage(&name, |bytes| bytes[offset + 512..].fill(0));
             let (mut wal, found) = open(&disk).expect("the batch is only torn");
             assert!(found == genesis());
 
