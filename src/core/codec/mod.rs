@@ -36,6 +36,7 @@ use crate::core::raft::types::{Bytes, EntryId, Index, NodeId, RequestId, Term};
 
 mod crc;
 pub mod kv;
+pub(crate) mod limits;
 pub mod packet;
 pub(crate) mod pieces;
 pub mod raft;
