@@ -16,6 +16,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use core::time::Duration;
 
 use super::lanes::is_urgent;
+use super::oversized::{OVERSIZED, is_oversized};
 use super::{Effect, Host, Output, Packet, Rules};
 use crate::core::codec::kv::note;
 use crate::core::raft::{Bytes, Envelope, Message, NodeId, Refusal, RequestId, Term};
@@ -137,6 +138,13 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             // A notice comes with every heartbeat, so it ends by itself once the peer has space again.
             Packet::Forward { from, forward: Forward::Answer { request: NOTICE, .. }, .. } => {
                 self.full_disk.full_peers.insert(from, self.now + self.config.timeouts.election);
+                false
+            }
+            // This leader refuses every copy of such a forward, so the refusal needs no record.
+            Packet::Forward { forward: Forward::Propose { request, term, ref command }, .. }
+                if is_oversized(command) && self.node().is_leader() && term == self.node().term() =>
+            {
+                refuse(request, OVERSIZED);
                 false
             }
             // Only the leader of the forward's term may refuse it. Any other member may have accepted a copy earlier.

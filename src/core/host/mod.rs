@@ -13,6 +13,7 @@
 //! | how many bytes of writes are in flight, and when the rest is refused | `windows` |
 //! | how many writes a follower forwards at a time | `forwards` |
 //! | which packets pass others, and when a large probe is repeated | `lanes` |
+//! | which commands are too large for an entry | `oversized` |
 //! | how much memory the log may take | `backlog` |
 //! | which member's limits the cluster goes by | `capacity` |
 //! | which reads share a ReadIndex, and when it is repeated | `reads` |
@@ -77,6 +78,7 @@ mod leases;
 mod levels;
 pub mod metadata;
 mod newcomers;
+pub(crate) mod oversized;
 mod placement;
 mod procedures;
 mod read_batches;

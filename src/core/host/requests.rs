@@ -27,6 +27,7 @@ use core::time::Duration;
 
 use super::chores::Chore;
 use super::forwards::Forwards;
+use super::oversized::{OVERSIZED, is_oversized};
 use super::timers::earliest;
 use super::windows::{Claim, Class, Windows};
 use super::{Effect, Host, Leadership, Outcome, Output, Packet, Repair, ReplicaInput, Rules, Ticket};
@@ -355,6 +356,9 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         let is_urgent = claim.class == Class::Urgent;
         let caller = *caller;
 
+        if is_oversized(&command) {
+            return self.finish(key, Err(OVERSIZED), out);
+        }
         // An older release stops at any `Raise`, so one that is no longer due must not reach a log.
         let is_raise = caller == Caller::Chore(Chore::Raise);
         if is_raise && !self.may_append_raise(&command) {

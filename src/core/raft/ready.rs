@@ -294,7 +294,8 @@ pub enum Refusal {
     Busy,
     /// The disk is full. A [`Node`](super::Node) never returns this: only the layer that owns the disk does.
     NoRoom,
-    /// The proposal has no commands, or more than [`Limits::unapplied_entries_max`].
+    /// The proposal has no commands, or more than [`Limits::unapplied_entries_max`]. A server also refuses a command
+    /// that is too large for a log entry in this way.
     InvalidProposal,
     /// Another membership change is in progress, or the leader has not yet committed an entry in its term.
     ChangeInProgress,
