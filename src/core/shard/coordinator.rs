@@ -509,6 +509,10 @@ impl<R: Rules> Coordinator<R> {
             Some(Reply::Failed(failure @ Failure::Refused(raft::Refusal::Busy | raft::Refusal::NoRoom))) => {
                 (TxnError::Unavailable(*failure), None)
             }
+            // The entry is too large, and would be in every attempt.
+            Some(Reply::Failed(failure @ Failure::Refused(raft::Refusal::InvalidProposal))) => {
+                (TxnError::Unavailable(*failure), None)
+            }
             // The call was a read, or it could only take a lock. So the request is known to have had no effect.
             Some(Reply::Failed(Failure::Unknown)) => {
                 (TxnError::Unavailable(Failure::Lost), Some(Pause::Unavailable))

@@ -6,6 +6,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use super::*;
+use crate::core::codec::limits::ENTRY_BYTES_MAX;
 use crate::core::codec::{from_bytes, to_bytes};
 use crate::core::kv::{Compare, Delete, KeyRange, Put, Range, Relation, Revision, Target, View};
 use crate::core::machine::{
@@ -346,4 +347,21 @@ fn a_new_group_keeps_a_place_for_the_successor_of_a_removed_member() {
     };
     assert_eq!([added(Level::QUEUES, 2), added(Level::QUEUES, 4)], [(2, 1), (3, 0)]);
     assert_eq!(added(Level::HISTORY, 2), (2, 0), "the result of release 0.1.1");
+}
+
+#[test]
+fn a_value_that_nearly_fills_an_entry_moves_in_a_page_of_its_own() {
+    let mut groups = Groups::new(1);
+    for (key, value_bytes) in [("a", 100_000), ("b", ENTRY_BYTES_MAX - 10_000)] {
+        groups.txn(of_ops(vec![Op::Put(Put::new(key, vec![0; value_bytes]))])).expect("the put succeeds");
+    }
+    let slots = groups.map().initial_slots(GroupId(1));
+    let mut cursor = Cursor::Start;
+    for _ in 0..2 {
+        let export = Query::Export { epoch: 1, slots: slots.clone(), cursor };
+        let Reply::Page(page) = groups.call((GroupId(1), Request::Read(export))) else { panic!("no page") };
+        assert_eq!(page.puts.len(), 1);
+        cursor = page.to.clone();
+        assert!(Command::Import { epoch: 1, page }.to_entry().len() <= ENTRY_BYTES_MAX);
+    }
 }

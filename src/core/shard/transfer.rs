@@ -17,6 +17,7 @@ use super::rules::Rules;
 use super::scope::Stop;
 use super::slots::{Slots, slot_of};
 use super::state::{Arrival, Incoming, Ownership};
+use crate::core::codec::limits::ENTRY_BYTES_MAX;
 use crate::core::kv::{EngineError, Key, KeyRange, KeyValue, Revision};
 use crate::core::machine::{ChangeId, Effects, Level, Meta, Sizes, Tables, changes};
 
@@ -38,6 +39,14 @@ fn keys_from(key: &Key) -> KeyRange {
 fn is_full(view: &impl Tables, visited: usize, bytes: usize) -> bool {
     let Sizes { visits_per_page, page_bytes, .. } = view.sizes();
     visited == visits_per_page || bytes >= page_bytes
+}
+
+/// Whether a page with `bytes` ends before a value, because the two together might not fit into an entry.
+///
+/// Only the restore of etcd's snapshot brings a value that comes close to the limit. Such a value is older than any move,
+/// so only a scan meets it.
+fn needs_own_page(bytes: usize, value_bytes: usize) -> bool {
+    bytes > 0 && value_bytes > ENTRY_BYTES_MAX / 2
 }
 
 /// What a target that is not complete needs next.
@@ -122,7 +131,7 @@ fn scan(
     let mut bytes = 0;
     for (visited, found) in view.index_range(&keys).enumerate() {
         let (key, row) = found?;
-        if is_full(view, visited, bytes) {
+        if is_full(view, visited, bytes) || needs_own_page(bytes, row.value_bytes()) {
             page.to = Cursor::Scan { next: key, since };
             return Ok(());
         }

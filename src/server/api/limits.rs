@@ -57,7 +57,7 @@ impl RequestLimits {
         keepalive_timeout: Duration::from_secs(20),
     };
 
-    /// The largest size that etcd recommends. Its log entry fits into a packet between members, which has 16 MiB.
+    /// The largest size that etcd recommends. Such a request fits into a log entry, unless the entry repeats a huge key.
     pub(crate) const REQUEST_BYTES_CEILING: usize = 10 << 20;
 
     /// A client that cancels so many calls at once is not yet taken for a rapid-reset attack.

@@ -9,10 +9,12 @@ pub(crate) mod takeover;
 use tonic::{Code, Status};
 
 use super::limits::{EXTRA_VISITS_MAX, FREE_VISITS, LISTED_KEY_BYTES, REPLY_BYTES_MAX};
+use crate::core::codec::limits::ENTRY_BYTES_MAX;
 use crate::core::kv::{EngineError, Refusal};
 use crate::core::machine::{EntryLimits, KEY_UNIT_BYTES, Sizes};
 use crate::core::replica::Failure;
 use crate::core::{machine, raft};
+use crate::server::node::client::OVERSIZED;
 use crate::server::node::membership::MembershipError;
 use crate::server::node::metrics::integrity::{Corrupt, REMEDY};
 use crate::server::node::storage::engine::is_ended_read;
@@ -98,6 +100,15 @@ pub(crate) fn empty_key() -> Status {
 /// A request is larger than any may be.
 pub(crate) fn too_large() -> Status {
     Status::invalid_argument("etcdserver: request is too large")
+}
+
+/// A request is within its own limit, but its log entry is too large. Some entries repeat the keys of their request.
+pub(crate) fn entry_too_large(entry_bytes: Option<usize>) -> Status {
+    let size = entry_bytes.map_or("more".to_owned(), |bytes| bytes.to_string());
+    Status::invalid_argument(format!(
+        "request is too large: a log entry can have {ENTRY_BYTES_MAX} bytes, and this one needs {size}. Use shorter keys \
+         or values"
+    ))
 }
 
 /// More is under way than there is room for.
@@ -303,6 +314,7 @@ pub(crate) fn refused(refusal: Refusal) -> Status {
 /// was unavailable, and never a write.
 pub(crate) fn failed(failure: Failure) -> Status {
     match failure {
+        OVERSIZED => entry_too_large(None),
         Failure::Refused(raft::Refusal::Busy) => too_many(),
         Failure::Refused(raft::Refusal::NoRoom) => {
             Status::resource_exhausted("etcdserver: mvcc: database space exceeded")

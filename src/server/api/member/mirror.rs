@@ -20,6 +20,7 @@ use crate::server::api::errors;
 use crate::server::api::errors::takeover::{not_serving, of_etcd, timed_out};
 use crate::server::api::source::{Etcd, RETRY_PAUSE, is_fenced};
 use crate::server::node::SharedEngine;
+use crate::server::node::client::OVERSIZED;
 use crate::server::proto::method;
 
 /// How long the reply to a forwarded write waits until this member has the write too.
@@ -73,7 +74,11 @@ impl Member {
             {
                 return Ok((response, None));
             }
-            let (response, stamp) = self.client.submit(command, caller).await.map_err(errors::failed)?;
+            let (response, stamp) =
+                self.client.submit(command, caller).await.map_err(|failure| match failure {
+                    OVERSIZED => errors::entry_too_large(Some(self.client.entry_bytes(command, caller))),
+                    _ => errors::failed(failure),
+                })?;
             if !matches!(response.outcome, Outcome::Refused(Refusal::Takeover(TakeoverError::IsMirror))) {
                 return Ok((response, stamp));
             }

@@ -41,6 +41,7 @@ use crate::core::auth;
 use crate::core::geo;
 use crate::core::host::admission::PEERS_MAX;
 use crate::core::host::metadata::Metadata;
+pub(crate) use crate::core::host::oversized::OVERSIZED;
 pub(crate) use crate::core::host::renewals;
 use crate::core::host::{Input, Outcome, Reply, Request, Retention, Timeouts};
 use crate::core::kv::LeaseId;

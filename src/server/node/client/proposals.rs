@@ -1,11 +1,13 @@
 //! Proposes commands. A [`Proposal`] decides its entry and the type of its reply. The client adds the time and the quota.
 
-use std::time::Duration;
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
 
 use tokio::time::{sleep, timeout};
 
-use super::{Client, clock_micros, meta};
+use super::{Client, OVERSIZED, clock_micros, meta};
 use crate::core::auth::Caller;
+use crate::core::codec::limits::ENTRY_BYTES_MAX;
 use crate::core::host::{Reply, Request};
 use crate::core::kv::{Command, Response, View};
 use crate::core::machine::{self, Tables};
@@ -18,6 +20,9 @@ use crate::server::node::storage::engine::SharedEngine;
 /// How often a put that waits for a compaction looks at the store.
 const QUOTA_POLL: Duration = Duration::from_millis(10);
 
+/// The pause between two warnings of oversized entries. A link or a move of slots repeats its proposal.
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
+
 /// The outcome of a proposal: the id of its log entry and the store's response, or the failure.
 pub type Proposed = Result<(EntryId, Response), Failure>;
 
@@ -26,7 +31,8 @@ impl Client {
     ///
     /// # Errors
     /// After [`Failure::Unknown`] the command may still take effect. That includes a server that stops
-    /// meanwhile. After any other failure it has no effect.
+    /// meanwhile. After any other failure it has no effect. A command whose encoding exceeds 16,777,148 bytes fails with
+    /// [`Refusal::InvalidProposal`].
     pub async fn propose(&self, command: &Command) -> Proposed {
         let (entry, verdict) = self.encode(&machine::Command::Store(command.clone()), &Caller::Anonymous);
         let (id, (response, _)) = self.propose_entry::<machine::Command>(entry, verdict).await?;
@@ -56,8 +62,17 @@ impl Client {
     ) -> impl Future<Output = Result<P::Reply, Failure>> + use<P> {
         assert!(!command.needs_quota(), "a command that is queued at once cannot wait for the quota");
         let (entry, _) = self.encode(command, &Caller::Anonymous);
+        let entry_bytes = entry.len();
         let outcome = self.enqueue(Request::Propose(entry));
-        async move { applied::<P>(outcome.await?).map(|(_, reply)| reply) }
+        async move {
+            let reply = outcome.await.inspect_err(|failure| warn_if_oversized(*failure, entry_bytes))?;
+            applied::<P>(reply).map(|(_, reply)| reply)
+        }
+    }
+
+    /// The size of a command's entry. This encodes the command.
+    pub(crate) fn entry_bytes(&self, command: &impl Proposal, caller: &Caller) -> usize {
+        self.encode(command, caller).0.len()
     }
 
     /// Returns the command's entry, and the verdict of the quota.
@@ -80,7 +95,9 @@ impl Client {
         if verdict == Verdict::Refuse {
             return Err(Failure::Refused(Refusal::NoRoom));
         }
-        let reply = self.request(Request::Propose(entry)).await?;
+        let entry_bytes = entry.len();
+        let outcome = self.request(Request::Propose(entry)).await;
+        let reply = outcome.inspect_err(|failure| warn_if_oversized(*failure, entry_bytes))?;
         proposal.has_succeeded = true;
         applied::<P>(reply)
     }
@@ -103,6 +120,23 @@ impl Client {
             }
         };
         timeout(self.config.timeouts.patience, decided).await.unwrap_or(Verdict::Refuse)
+    }
+}
+
+/// Logs the size of an entry that was refused for it. A [`Failure`] has no room for the size, and a member's own work
+/// has no client to tell.
+fn warn_if_oversized(failure: Failure, entry_bytes: usize) {
+    static WARNED_AT: Mutex<Option<Instant>> = Mutex::new(None);
+    if failure != OVERSIZED {
+        return;
+    }
+    let mut warned_at = WARNED_AT.lock().expect("no holder panics");
+    if warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
+        *warned_at = Some(Instant::now());
+        tracing::warn!(
+            "refused a log entry of {entry_bytes} bytes, because the limit is {ENTRY_BYTES_MAX}: a request, a link or a \
+             move of slots has a key or a value of several MiB"
+        );
     }
 }
 

@@ -5,6 +5,7 @@ mod follower_restarts;
 mod levels;
 mod little_memory;
 mod membership;
+mod oversized_entries;
 mod panics;
 mod regions;
 mod shards;
