@@ -5,11 +5,22 @@ use core::mem;
 
 use super::command::{Event, Step};
 use super::state::State;
-use crate::core::kv::{Change, EngineError, Revision};
+use crate::core::codec::limits::ENTRY_BYTES_MAX;
+use crate::core::kv::{EngineError, Revision};
 use crate::core::machine::Tables;
 
-/// What an event counts beside its key and its value.
+/// What an event counts beside its key and its value. Its encoding takes less.
 const EVENT_OVERHEAD_BYTES: usize = 64;
+
+/// What the entry of a batch takes beside its events.
+const BATCH_OVERHEAD_BYTES: usize = 24;
+
+/// The most that the events of a batch may count.
+const EVENTS_BYTES_MAX: usize = ENTRY_BYTES_MAX - BATCH_OVERHEAD_BYTES;
+
+/// The largest key with its value that fits into an entry. No command can carry a part of a value.
+#[cfg(any(test, feature = "server"))]
+pub(crate) const CHANGE_BYTES_MAX: usize = EVENTS_BYTES_MAX - EVENT_OVERHEAD_BYTES;
 
 /// Collects the changes of one snapshot or one watch.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -54,13 +65,12 @@ impl Batcher {
         } else {
             self.size_bytes >= self.batch_bytes || self.is_continuing
         };
-        let batch = if is_full { self.take(is_within_revision) } else { None };
+        let event_bytes = EVENT_OVERHEAD_BYTES + event.size_bytes();
+        // A change that nearly fills an entry needs one of its own.
+        let overflows = self.size_bytes + event_bytes > EVENTS_BYTES_MAX;
+        let batch = if is_full || overflows { self.take(is_within_revision) } else { None };
 
-        self.size_bytes += EVENT_OVERHEAD_BYTES
-            + match &event.change {
-                Change::Put(kv) => kv.key.len() + kv.record.value.len(),
-                Change::Delete(key) => key.len(),
-            };
+        self.size_bytes += event_bytes;
         self.events.push(event);
         batch
     }
@@ -86,5 +96,43 @@ impl Batcher {
         self.size_bytes = 0;
         self.is_continuing = is_partial;
         Some(batch)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use alloc::vec;
+
+    use super::*;
+    use crate::core::kv::{Change, KeyValue, LeaseId, Record};
+    use crate::core::machine::ReferenceEngine;
+    use crate::core::takeover::Command;
+
+    fn put(revision: u64, size_bytes: usize) -> Event {
+        let revision = Revision(revision);
+        let record = Record {
+            value: vec![0; size_bytes - 1].into(),
+            create_revision: revision,
+            mod_revision: revision,
+            version: 1,
+            lease: LeaseId::NONE,
+        };
+        Event { revision, change: Change::Put(KeyValue { key: "k".into(), record }) }
+    }
+
+    #[test]
+    fn the_largest_change_gets_an_entry_of_its_own() {
+        for (revisions, expected) in [([2, 3, 4], [false, false, false]), ([2, 2, 2], [true, true, false])] {
+            let mut batcher = Batcher::new(&ReferenceEngine::default()).expect("it is in memory");
+            let events = revisions.into_iter().zip([1000, CHANGE_BYTES_MAX, 1000]);
+            let mut batches = Vec::from_iter(events.filter_map(|(at, bytes)| batcher.push(put(at, bytes))));
+            batches.extend(batcher.flush());
+
+            let is_partial = |step: &Step| matches!(step, Step::Batch { is_partial: true, .. });
+            assert_eq!(Vec::from_iter(batches.iter().map(is_partial)), expected);
+            for step in batches {
+                assert!(Command::Step { session: 1, step }.to_entry().len() <= ENTRY_BYTES_MAX);
+            }
+        }
     }
 }

@@ -69,6 +69,16 @@ pub struct Event {
     pub change: Change,
 }
 
+impl Event {
+    /// The size of its key and its value.
+    pub(crate) fn size_bytes(&self) -> usize {
+        match &self.change {
+            Change::Put(kv) => kv.key.len() + kv.record.value.len(),
+            Change::Delete(key) => key.len(),
+        }
+    }
+}
+
 /// A lease that etcd has granted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Grant {

@@ -42,6 +42,8 @@ mod state;
 mod switch;
 
 pub use self::batcher::Batcher;
+#[cfg(feature = "server")]
+pub(crate) use self::batcher::CHANGE_BYTES_MAX;
 pub(crate) use self::codec::{is_command, may_revoke};
 pub use self::command::{Command, Event, Grant, Step};
 pub use self::evaluate::{check_start, detach, suspend};

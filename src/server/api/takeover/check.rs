@@ -5,6 +5,7 @@ use tonic::{Code, Status};
 
 use super::TakeoverService;
 use super::copy::RESERVE_BYTES;
+use super::oversized;
 use super::session::blocking;
 use crate::core::kv::View;
 use crate::core::machine::{Halt, Refusal, Usage};
@@ -118,6 +119,8 @@ impl TakeoverService {
                 report.obstacles.push(alarm_obstacle(alarm));
             }
         }
+        // This comes last, because its request may keep a slow connection busy.
+        report.notes.extend(oversized::note(etcd).await);
         Ok(())
     }
 

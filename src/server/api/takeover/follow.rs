@@ -7,13 +7,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
-use tonic::{Status, Streaming};
+use tonic::{Code, Status, Streaming};
 
 use super::session::{Pipeline, Session, blocking, propose};
 use super::switch;
 use crate::core::kv::{Change, LeaseId, Revision, View};
 use crate::core::machine::Meta;
-use crate::core::takeover::{Batcher, Command, Event, Phase, Step, lease_step};
+use crate::core::takeover::{Batcher, CHANGE_BYTES_MAX, Command, Event, Phase, Step, lease_step};
 use crate::server::api::source::{ANSWER_TIMEOUT, Etcd, POLL_INTERVAL, Source};
 use crate::server::client::messages::key_value;
 use crate::server::client::{call_continued, requiring_leader};
@@ -47,6 +47,7 @@ pub(super) async fn watch(
             biased;
             reply = pipeline.next_reply() => reply?,
             response = stream.message() => {
+                let response = response.map_err(|error| if wants_fragments { with_remedy(error) } else { error });
                 let response = checked(etcd, response?)?;
                 may_flush = !response.fragment;
                 batches.extend(response.events.into_iter().filter_map(|found| batcher.push(event(found))));
@@ -73,6 +74,18 @@ async fn require_uncompacted(etcd: &Etcd, batch: &Step) -> Result<(), Status> {
     let Step::Batch { events, .. } = batch else { unreachable!("a watch yields only batches") };
     let first = events.first().expect("no batch is empty").revision;
     if etcd.has_revision(Revision(first.0 - 1)).await? { Ok(()) } else { Err(overtaken()) }
+}
+
+/// Explains a response that is too large although etcd divides them. etcd does not divide a value.
+fn with_remedy(error: Status) -> Status {
+    if error.code() != Code::OutOfRange {
+        return error;
+    }
+    Status::out_of_range(format!(
+        "a response of etcd is too large: it has more than {} MiB, and the limit for a key with its value is \
+         {CHANGE_BYTES_MAX} bytes. Delete or shrink any larger key in etcd, and then compact etcd at its latest revision",
+        RESPONSE_BYTES_MAX >> 20
+    ))
 }
 
 fn overtaken() -> Status {

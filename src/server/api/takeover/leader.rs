@@ -11,6 +11,7 @@ use tonic::{Code, Status};
 
 use super::compare::{compare_all, compare_last_changes};
 use super::copy::Snapshot;
+use super::oversized::Oversized;
 use super::session::{Session, propose};
 use super::{follow, switch};
 use crate::core::kv::{Revision, View};
@@ -93,6 +94,19 @@ impl Leader {
             let pause_max = if client.phase() == Phase::Copying { COPY_PAUSE_MAX } else { PAUSE_MAX };
             pause = if is_stuck { (2 * pause).min(pause_max) } else { PAUSE_MIN };
             sleep(pause).await;
+            if let Some(change) = Oversized::of(&error) {
+                self.await_removal(change).await;
+            }
+        }
+    }
+
+    /// Waits for as long as etcd is known to have a change. Each session would only fetch it again, perhaps with a whole
+    /// snapshot, and would hide the problem meanwhile.
+    async fn await_removal(&self, change: &Oversized) {
+        while let Some(contact) = self.member.source.contact()
+            && matches!(change.remains_in(&contact.etcd).await, Ok(true))
+        {
+            sleep(PAUSE_MAX).await;
         }
     }
 

@@ -14,6 +14,7 @@ mod compare;
 mod copy;
 mod follow;
 mod leader;
+mod oversized;
 mod session;
 mod switch;
 

@@ -8,6 +8,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tonic::Status;
 
+use super::oversized::Oversized;
 use crate::core::takeover::{Command, Step};
 use crate::server::api::errors;
 use crate::server::api::source::POLL_INTERVAL;
@@ -68,6 +69,7 @@ pub(super) struct Pipeline(VecDeque<Reply>);
 impl Pipeline {
     /// Proposes a batch, and returns when there is room for the next.
     pub(super) async fn send(&mut self, session: &Session, batch: Step) -> Result<(), Status> {
+        Oversized::check(&batch)?;
         // Each member's status names this wait.
         while exceeds_quota(&session.client) {
             sleep(POLL_INTERVAL).await;

@@ -4,8 +4,11 @@ use std::fs;
 use std::process::Command;
 
 use serde_json::Value;
+use tonic::transport::Endpoint;
 
 use super::{Server, dkv, events, fails, restore, scratch, succeeds};
+use crate::kit::grpc::ask;
+use crate::kit::requests::put;
 use crate::kit::{Fault, Process, despite, eventually, free_address, get, parse, port_of, run};
 
 const FENCED: &str = "etcdserver: corrupt cluster";
@@ -232,4 +235,49 @@ fn clients_have_their_rights_of_etcd_over_tls() {
     for text in [status, target.process.errors(), String::from_utf8_lossy(&backup).into_owned()] {
         assert!(!text.contains("secret") && !text.contains("PRIVATE KEY"));
     }
+}
+
+#[test]
+#[ignore = "gate"]
+fn a_takeover_stops_before_an_oversized_value_until_etcd_has_dropped_it() {
+    let Some(scratch) = scratch("takeover-oversized") else { return };
+    let etcd = Server::etcd_with(scratch.path(), "http", "--data-dir etcd --max-request-bytes 33554432", "");
+    let usual_etcd = Server::etcd(scratch.path(), "usual");
+    let target = Server::new_dkv(scratch.path(), "dkv");
+    for (source, warns) in [(&etcd, true), (&usual_etcd, false)] {
+        let report = succeeds(takeover(&target, &format!("check --from {}", source.address)));
+        assert_eq!(report.contains("--max-request-bytes"), warns, "{report}");
+    }
+    etcd.run("put a 1");
+    start(&target, &etcd);
+
+    // etcdctl sends at most 2 MiB.
+    let channel = Endpoint::from_shared(format!("http://{}", etcd.address)).expect("the URL is valid");
+    let put_large = async {
+        let channel = channel.connect().await.expect("etcd listens");
+        ask(&channel, "KV/Put", &put("large", 17 << 20)).await.expect("etcd takes the value");
+    };
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    runtime.expect("the runtime starts").block_on(put_large);
+    let await_problem = || {
+        eventually("the problem", || {
+            let status = takeover(&target, "status --quick").output().expect("dkv runs");
+            String::from_utf8_lossy(&status.stdout).contains("at revision 3 it has 17825797 bytes")
+        })
+    };
+    await_problem();
+
+    // A compaction keeps the current value, so the copy meets it too.
+    succeeds(takeover(&target, "abort"));
+    etcd.run("put b 1");
+    etcd.run("compact 4 --physical");
+    let resume = &mut takeover(&target, &format!("start --from {}", etcd.address));
+    let _resuming = Process::start("the takeover", resume);
+    await_problem();
+
+    etcd.run("del large");
+    etcd.run("compact 5 --physical");
+    healthy_status(&target);
+    eventually("the copy", || run(&mut target.etcdctl("get b")));
+    assert_eq!(target.keys(0), etcd.keys(0));
 }
