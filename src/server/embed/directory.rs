@@ -8,7 +8,7 @@ use tokio::net::TcpListener;
 use super::config::Config;
 use super::error::ServeError;
 use super::files::{Files, JOINING};
-use super::join::{Entered, JoinError};
+use super::join::Entered;
 use super::plan::Plan;
 use super::stored_peers::StoredPeers;
 use super::{foreign, from_etcd};
@@ -48,10 +48,11 @@ pub(super) async fn open(plan: &mut Plan, listener: &TcpListener) -> Result<(Dir
         stands_in_for_etcd: plan.config.stands_in_for_etcd,
     };
     let entry = directory::prepare(&mut files, flags).map_err(|refusal| files.explain(refusal))?;
-    let Entered { is_sharded, tokens } = match entry {
+    let Entered { is_sharded, tokens, has_other_token } = match entry {
         Entry::Resume(record) => {
             resume(plan, &disk, record).await?;
-            Entered { is_sharded: files.is_sharded(), tokens: Tokens::read(&disk).map_err(failed)? }
+            let tokens = Tokens::read(&disk).map_err(failed)?;
+            Entered { is_sharded: files.is_sharded(), tokens, has_other_token: false }
         }
         Entry::Bootstrap => Entered::as_founder(plan.config.token(), plan.config.shards),
         Entry::Join => join(plan, &disk, listener).await.inspect_err(|_| files.leave_empty())?,
@@ -62,7 +63,8 @@ pub(super) async fn open(plan: &mut Plan, listener: &TcpListener) -> Result<(Dir
         .map_err(|refusal| files.explain(refusal))?;
 
     // The flag counts at a restart too: after a restore, the operator's files may keep the token of the old cluster.
-    let tokens = tokens.with(plan.config.token());
+    // A token that the cluster has just denied does not count, or it would let other processes in through `--join`.
+    let tokens = tokens.with(plan.config.token().filter(|_| !has_other_token));
     // A member must start on a full disk, and this record only matters to a later start without the flag.
     if let Err(error) = tokens.write(&disk) {
         tracing::warn!("cannot record the cluster's token in {}: {error}", path.display());
@@ -122,12 +124,18 @@ async fn join(plan: &mut Plan, disk: &Directory, listener: &TcpListener) -> Resu
     let (seed, welcome) = introduce(links, own, &others, 2 * settings.pace.patience)
         .await
         .map_err(|reasons| ServeError::Join { directory: directory.clone(), name: name.clone(), reasons })?;
-    if let Some(token) = config.token()
-        && let Err(source) = present_token(links, &seed, &welcome, token).await
-    {
-        return Err(ServeError::Enter { directory, source: JoinError::OtherToken { seed, source } });
+    let has_other_token = match config.token() {
+        Some(token) => present_token(links, &seed, &welcome, token).await.is_err(),
+        None => false,
+    };
+    // The operator has added this very address to this cluster, and etcd reads the token only at a bootstrap.
+    if has_other_token {
+        tracing::warn!(
+            "the cluster at {seed} has another token than --initial-cluster-token. This member joins, because `member \
+             add` has named its address. Correct the flag before the next start, or the cluster accepts that token too"
+        );
     }
-    Ok(Entered::as_newcomer(settings, welcome))
+    Ok(Entered { has_other_token, ..Entered::as_newcomer(settings, welcome) })
 }
 
 /// Without this check, the cluster would add a member that it can never reach.

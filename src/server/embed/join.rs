@@ -13,8 +13,8 @@ use crate::server::node::member::Identity;
 use crate::server::node::metadata::Metadata;
 use crate::server::node::server::Settings;
 use crate::server::node::transport::discovery::{
-    self, Application, Ballot, Candidate, NAME_BYTES_MAX, NotJoined, OtherToken, SEEDS_MAX, Terms,
-    URL_BYTES_MAX, cluster_id,
+    self, Application, Ballot, Candidate, NAME_BYTES_MAX, NotJoined, SEEDS_MAX, Terms, URL_BYTES_MAX,
+    cluster_id,
 };
 use crate::server::node::transport::rpc::Welcome;
 use crate::server::node::transport::token::{DEFAULT_TOKEN, Tokens};
@@ -183,14 +183,14 @@ pub(crate) enum JoinError {
     NotJoined(#[from] NotJoined),
     #[error("cannot join the cluster: --join has only this process's own address")]
     OnlyItself,
-    #[error("cannot join the cluster: {seed}: {source}")]
-    OtherToken { seed: String, source: OtherToken },
 }
 
 /// What a member knows of its cluster, besides its settings.
 pub(super) struct Entered {
     pub(super) is_sharded: bool,
     pub(super) tokens: Tokens,
+    /// Whether it has just joined although its `--initial-cluster-token` is not the cluster's.
+    pub(super) has_other_token: bool,
 }
 
 impl Entered {
@@ -199,6 +199,7 @@ impl Entered {
         Entered {
             is_sharded: shards.is_some(),
             tokens: Tokens::default().with(token.or(Some(DEFAULT_TOKEN))),
+            has_other_token: false,
         }
     }
 
@@ -207,7 +208,7 @@ impl Entered {
         let Welcome { introduction, is_sharded, tokens } = welcome;
         settings.identity = introduction.identity;
         settings.members = introduction.members;
-        Entered { is_sharded, tokens }
+        Entered { is_sharded, tokens, has_other_token: false }
     }
 }
 

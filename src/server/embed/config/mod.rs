@@ -50,7 +50,7 @@ pub(crate) struct Config {
     /// only this member]
     #[arg(long, value_name = "NAME=ADDRESS,…", value_delimiter = ',')]
     pub(super) initial_cluster: Vec<String>,
-    /// Token from which a new cluster's id is derived, and which a joining member must match if it has one; use a different one for each cluster
+    /// Token from which a new cluster's id is derived, and which a process with --join or --replace must match if it has one; use a different one for each cluster
     #[arg(long, value_name = "TOKEN", default_value = DEFAULT_TOKEN)]
     pub(super) initial_cluster_token: String,
     /// Bootstrap a cluster (new), or join a running one after `dkv member add` (existing)

@@ -26,7 +26,7 @@ pub(crate) const DEFAULT_TOKEN: &str = "dkv";
 /// How many tokens a member remembers.
 const TOKENS_MAX: usize = 16;
 
-/// What a member logs when it turns a process away for its token.
+/// What a member logs when a process that wants to join has another token.
 pub(super) const REMEDY: &str =
     "Correct its --initial-cluster-token, or the peer addresses that it was given";
 

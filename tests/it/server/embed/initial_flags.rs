@@ -99,11 +99,11 @@ fn a_cluster_is_reset_repeatedly_under_new_names() {
 fn a_refused_join_leaves_the_directory_empty() {
     let scratch = Scratch::new("refused-join");
     let [one, two] = [(); 2].map(|()| free_address());
-    let founder = start(&scratch, "one", &format!("--initial-cluster=one={one}"));
-    founder.request(&["member", "add", "two", &two]);
+    let _founder = start(&scratch, "one", &format!("--initial-cluster=one={one}"));
     let cluster = format!("--initial-cluster=one={one},two={two}");
-    let flags = ["--name=two", &cluster, "--initial-cluster-state=existing", "--initial-cluster-token=other"];
-    assert!(Member::try_start(&scratch.join("two"), free_port(), &flags).is_err());
+    let flags = ["--name=two", &cluster, "--initial-cluster-state=existing"];
+    let exit = Member::try_start(&scratch.join("two"), free_port(), &flags).err().expect("it was not added");
+    assert!(format!("{exit:?}").contains("member add"), "{exit:?}");
     assert_eq!(names(&scratch.join("two")), [].into());
 }
 

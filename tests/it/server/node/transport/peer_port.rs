@@ -232,7 +232,7 @@ fn a_stranger_at_a_recycled_client_address_is_not_shown_as_a_member() {
 }
 
 #[test]
-fn a_join_with_another_token_is_refused_by_every_member() {
+fn a_join_with_another_token_is_refused_unless_the_member_was_added() {
     let dkv = Dkv::new("peers-token");
     let port = free_port();
     let a = founder(&dkv, "a", port, "--initial-cluster-token production");
@@ -253,14 +253,14 @@ fn a_join_with_another_token_is_refused_by_every_member() {
 
     let added = free_port();
     a.ask(&dkv, &format!("member add --learner d 127.0.0.1:{added}"));
-    let existing = |token: &str| {
-        let cluster = initial_cluster(&[("a", port), ("d", added)]);
-        let flags =
-            format!("--name d {cluster} --initial-cluster-state existing --initial-cluster-token {token}");
-        spawn(&dkv, "d", added, &flags)
-    };
-    existing("staging").await_failure(&dkv, OTHER_TOKEN);
-    existing("production").ask(&dkv, "get k");
+    // The operator has named this address, so its token gets only a warning. That opens the cluster to no other process.
+    let cluster = initial_cluster(&[("a", port), ("d", added)]);
+    let flags =
+        format!("--name d {cluster} --initial-cluster-state existing --initial-cluster-token staging");
+    let d = spawn(&dkv, "d", added, &flags);
+    d.ask(&dkv, "get k");
+    d.await_log(&dkv, "has another token than --initial-cluster-token");
+    joiner(&dkv, "x", &d, "--initial-cluster-token staging").await_failure(&dkv, OTHER_TOKEN);
 }
 
 #[test]
