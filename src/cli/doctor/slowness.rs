@@ -9,7 +9,7 @@ const DISK_REMEDY: &str = "Every write waits for a majority of the disks. Move t
     move other work off this one";
 
 const LINK_REMEDY: &str = "Check the bandwidth between the two members, and whether one lacks processor time. Large \
-    writes wait or are refused while the link is full";
+    writes wait or are refused while the link is full. If no write gets through at all, check the MTU of both machines";
 
 /// The findings of the member at `address`, which knows `members`.
 pub(super) fn examine(address: &str, problems: &Problems, members: &[Member]) -> Vec<Finding> {

@@ -1,7 +1,7 @@
 //! The largest packet that carries entries, and the limit on an entry that follows from it.
 
-/// The largest frame that every release accepts on the lanes for control and for entries. A receiver closes the
-/// connection at a larger one, so no sender may exceed this.
+/// The largest frame that every release accepts on the lanes for control and for entries. An earlier release closes
+/// the connection at a larger one, so no sender may exceed this.
 pub(crate) const PACKET_BYTES_MAX: usize = 16 << 20;
 
 /// What an append of one entry adds to the entry's command. A forward adds less.
@@ -17,11 +17,13 @@ mod tests {
 
     use super::*;
     use crate::core::codec::to_bytes;
-    use crate::core::host::Packet;
+    use crate::core::kv::Response;
     use crate::core::raft::{
         Bytes, Entry, EntryId, Envelope, Index, Limits, Message, NodeId, Payload, RequestId, Term,
     };
-    use crate::core::replica::Forward;
+    use crate::core::replica::{self, Forward};
+
+    type Packet = replica::Packet<Bytes, Response>;
 
     fn entries(count: u32, command_bytes: usize) -> Vec<Entry<Bytes>> {
         let payload = Payload::Command(Bytes::from(vec![0; command_bytes]));

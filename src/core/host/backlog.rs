@@ -72,7 +72,9 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
     }
 
     pub(super) fn is_backlogged(&self) -> bool {
-        self.backlog.unapplied.size_bytes > self.config.thresholds.backlog_bytes && H::bounds_backlog()
+        // The forwarded writes that wait for a slow voter would be entries otherwise.
+        let size_bytes = self.backlog.unapplied.size_bytes + self.lags.held_bytes;
+        size_bytes > self.config.thresholds.backlog_bytes && H::bounds_backlog()
     }
 
     /// Whether a packet would add entries to a full backlog. The leader sends them again.

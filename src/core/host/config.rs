@@ -29,7 +29,7 @@ impl Timeouts {
         Timeouts { heartbeat, election, patience: Duration::from_secs(5) + 2 * election }
     }
 
-    /// By how much a read lease of this duration can delay a failover.
+    /// By how much a read lease of this duration can delay a failover that takes the election timeout.
     #[must_use]
     pub fn failover_delay(self, read_lease: Duration) -> Duration {
         // A successor's wait overlaps the election timeout that passes before it is elected.

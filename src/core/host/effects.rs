@@ -13,7 +13,7 @@ use core::time::Duration;
 
 use super::metadata::Roster;
 use super::recorded::{self, RecordedStep, recorded_effects};
-use super::{Packet, PeerLevels, ReplicaEffects, ReplicaInput};
+use super::{Delivery, Packet, PeerLevels, ReplicaEffects, ReplicaInput};
 use crate::core::kv::{LeaseId, Revision};
 use crate::core::machine::{Level, Report};
 use crate::core::raft::ready::Stage;
@@ -148,6 +148,10 @@ pub enum Input {
     PeerLevels(NodeId, PeerLevels),
     /// A connection to or from this peer has been replaced. The packets on the old one may be lost.
     Reconnected(NodeId),
+    /// This peer's process has ended: its connections have closed, and its address refuses new ones. It need not be true.
+    Gone(NodeId),
+    /// This is how the entries and forwarded writes for this peer get through, until the next such input.
+    Delivery(NodeId, Delivery),
     /// Gossip reports these members as dead. This replaces the previous hints.
     Hints(BTreeSet<NodeId>),
     /// These members of a [sharded](super::Config::is_sharded) cluster hold no replica of a data group.
@@ -221,6 +225,10 @@ pub enum Effect {
     ReserveGeneration(u64),
     /// Tell the operator that a lack of space makes this leader compact at this revision sooner than promised.
     CompactingEarly(Revision),
+    /// Tell the operator that this member has stopped leading, because its entries reach no quorum.
+    SteppedDown,
+    /// Tell the operator that leadership is being transferred, because this voter's writes do not get through.
+    Complained(NodeId),
 }
 
 /// Work for the [apply loop](crate::core::apply), to be done in order.

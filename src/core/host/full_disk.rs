@@ -15,6 +15,7 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use core::time::Duration;
 
+use super::deliveries::COMPLAINT;
 use super::lanes::is_urgent;
 use super::oversized::{OVERSIZED, is_oversized};
 use super::{Effect, Host, Output, Packet, Rules};
@@ -127,7 +128,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         match *packet {
             // A member that would have to resign at once does not take over. The leader's transfer times out.
             Packet::Raft { envelope: Envelope { message: Message::TimeoutNow, .. }, .. } => {
-                !self.is_unfit_to_lead()
+                !self.is_unfit_to_lead() && !self.declines_transfer()
             }
             Packet::Raft { envelope: Envelope { message: Message::Heartbeat { .. }, .. }, .. } => {
                 if self.full_disk.is_full {
@@ -145,6 +146,10 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
                 if is_oversized(command) && self.node().is_leader() && term == self.node().term() =>
             {
                 refuse(request, OVERSIZED);
+                false
+            }
+            Packet::Forward { from, forward: Forward::Answer { request: COMPLAINT, .. }, .. } => {
+                self.take_complaint(from, out);
                 false
             }
             // Only the leader of the forward's term may refuse it. Any other member may have accepted a copy earlier.

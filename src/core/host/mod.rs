@@ -8,6 +8,10 @@
 //! |---|---|
 //! | when a Raft timer fires | `timers` |
 //! | how slow the disks and the members are | `delays` |
+//! | how soon a crashed leader is replaced | `failover` |
+//! | whether a connection carries anything | `proof` |
+//! | when a leader whose entries do not get through steps down | `deliveries` |
+//! | how far a voter may fall behind, and when a catch-up yields | `lag` |
 //! | which id a request gets | `ids` |
 //! | when a request is batched, tried again or given up | `requests` |
 //! | how many bytes of writes are in flight, and when the rest is refused | `windows` |
@@ -68,19 +72,24 @@ mod compaction;
 mod config;
 mod delays;
 mod deletes;
+mod deliveries;
 mod effects;
+mod failover;
 mod forwards;
 mod full_disk;
 mod ids;
 pub(crate) mod integrity;
+mod lag;
 pub(crate) mod lanes;
 mod leases;
 mod levels;
 pub mod metadata;
 mod newcomers;
 pub(crate) mod oversized;
+mod packets;
 mod placement;
 mod procedures;
+pub(crate) mod proof;
 mod read_batches;
 mod read_lease;
 mod reads;
@@ -88,6 +97,7 @@ mod recorded;
 pub(crate) mod renewals;
 mod requests;
 mod retention;
+mod room;
 mod rules;
 mod saved;
 pub mod seeds;
@@ -117,13 +127,18 @@ pub(crate) use self::compaction::payload_bytes;
 pub(crate) use self::config::FORWARDS_MAX;
 pub use self::config::{Config, Timeouts};
 use self::delays::Delays;
+use self::deliveries::Deliveries;
 pub use self::effects::{
     ApplyWork, CopyWork, Effect, Fetched, Input, MembershipError, Outcome, Output, Repair, Reply, Request,
     SnapshotFault, SnapshotWork, Thread, Ticket,
 };
+use self::failover::Failover;
 use self::full_disk::FullDisk;
 pub use self::ids::IDS_PER_GENERATION;
 use self::ids::RequestIds;
+#[cfg(feature = "server")]
+pub(crate) use self::lag::Lag;
+use self::lag::Lags;
 use self::lanes::Probes;
 use self::leases::LeaseTimers;
 use self::levels::Levels;
@@ -132,6 +147,7 @@ use self::metadata::{Capacity, Roster};
 use self::placement::Placement;
 pub use self::placement::critical_regions;
 use self::procedures::Procedures;
+pub use self::proof::Delivery;
 pub(crate) use self::read_batches::ReadBatches;
 use self::read_lease::ReadLease;
 use self::reads::Reads;
@@ -189,6 +205,9 @@ pub struct Host<R = Raft, H = Shipped> {
     full_disk: FullDisk,
     watchdog: Watchdog,
     delays: Delays,
+    failover: Failover,
+    deliveries: Deliveries,
+    lags: Lags,
     backlog: Backlog,
     probes: Probes,
     snapshots: SnapshotFiles,
@@ -250,6 +269,9 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             full_disk: FullDisk::default(),
             watchdog: Watchdog::default(),
             delays: Delays::default(),
+            failover: Failover::default(),
+            deliveries: Deliveries::default(),
+            lags: Lags::default(),
             backlog: Backlog::default(),
             probes: Probes::default(),
             rules: PhantomData,
@@ -330,19 +352,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         self.note_pause(elapsed);
 
         match input {
-            Input::Packet(packet) => {
-                // Even a packet that is dropped shows that its sender is up.
-                self.heard.insert(packet.from(), self.now);
-                self.steward.hear::<H>(packet.from());
-                self.time_vote(&packet);
-                self.note_renewal(&packet);
-                let is_dropped = self.is_early_chunk(&packet)
-                    || self.overfills_backlog(&packet)
-                    || self.is_barred_proposal(&packet);
-                if !is_dropped && self.screen_packet(&packet, out) {
-                    self.step_replica(ReplicaInput::Packet(packet), out);
-                }
-            }
+            Input::Packet(packet) => self.receive_packet(packet, out),
             Input::Requests(requests) => {
                 for (ticket, request) in requests {
                     self.accept(ticket, request, out);
@@ -375,6 +385,8 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
                 self.probes.forget(peer);
                 self.repeat_forwards(peer, out);
             }
+            Input::Gone(peer) => self.take_gone(peer, out),
+            Input::Delivery(peer, delivery) => self.deliveries.set(peer, delivery),
             Input::Hints(dead) => self.steward.hinted = dead,
             Input::Retention(retention) => Arc::make_mut(&mut self.config).retention = retention,
             Input::Released(members) => self.steward.released = members,
@@ -382,6 +394,8 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             Input::Stuck(threads) => {
                 let gap = self.watch_threads(threads, out);
                 self.sample_members(gap);
+                self.sample_deliveries(gap, out);
+                self.sample_lags(gap);
                 self.shed_load(gap, out);
             }
             Input::GenerationReserved => self.ids.reserved(),
@@ -435,7 +449,8 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
     fn settle(&mut self, out: &mut Output) {
         loop {
             self.follow_read_lease(out);
-            self.follow_leadership();
+            self.follow_leadership(out);
+            self.follow_lags(out);
             self.repeat_read_under_new_leader(out);
             self.follow_suspects(out);
             self.follow_leader_region(out);
@@ -502,6 +517,9 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             self.read_lease.receive::<H>(self.now, effects.write.iter().flat_map(|write| &write.entries));
         }
         if let Some(write) = effects.write {
+            if self.node().is_leader() {
+                self.count_appended(&write.entries);
+            }
             self.levels.raises.receive(self.levels.current, write.entries.iter());
             self.snapshots.written::<H>(write.snapshot.as_ref().map(|snapshot| snapshot.last));
             out.effects.push(Effect::Write(write));
@@ -515,8 +533,9 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
                 self.send_chunk(envelope, out);
                 continue;
             }
+            self.note_pre_vote_response(envelope.to, &envelope.message);
             let packet = Packet::Raft { envelope, chunk: None };
-            if !self.is_early_probe(&packet) {
+            if !self.must_yield(&packet) && !self.is_early_probe(&packet) {
                 self.send_or_hold(packet, may_announce, out);
             }
         }

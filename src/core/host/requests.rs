@@ -12,12 +12,16 @@
 //!
 //! A forwarded proposal is answered by the leader that took it, which may be gone. Its entry precedes every entry of
 //! a later term, or never commits. So once a later term is applied, the proposal fails as unknown, and the client can
-//! read whether it took effect. The host first waits one election timeout, in which the old leader may still reply.
+//! read whether it took effect. The host first waits one election timeout, in which the old leader may still reply,
+//! unless that leader's process has [ended](super::failover). It never sends the proposal to the new leader, because
+//! duplicates are detected only within a term.
 //!
 //! A *ticket* names a request between its caller and the host. A *chore* is work that a leader does by itself, without
 //! a client's request.
 //!
 //! `H` holds the rules that a checker replaces to inject a bug.
+
+mod lost;
 
 use alloc::collections::BTreeMap;
 use alloc::vec;
@@ -28,12 +32,13 @@ use core::time::Duration;
 use super::chores::Chore;
 use super::forwards::Forwards;
 use super::oversized::{OVERSIZED, is_oversized};
+use super::room::{PerKind, Room};
 use super::timers::earliest;
 use super::windows::{Claim, Class, Windows};
-use super::{Effect, Host, Leadership, Outcome, Output, Packet, Repair, ReplicaInput, Rules, Ticket};
-use crate::core::machine::{Level, is_renewal};
+use super::{Effect, Host, Leadership, Outcome, Output, Repair, ReplicaInput, Rules, Ticket};
+use crate::core::machine::is_renewal;
 use crate::core::raft::{Bytes, MemberChange, NodeId, Refusal, RequestId, Term};
-use crate::core::replica::{self, Failure, Forward};
+use crate::core::replica::{self, Failure};
 
 /// Names a request in the table. Keys ascend, and so do the deadlines of their requests.
 pub(super) type Key = u64;
@@ -84,6 +89,8 @@ struct Batch {
     proposals: Vec<(RequestId, Bytes)>,
     /// How many it may have.
     room: usize,
+    /// What the voters' lag leaves for further ones.
+    rooms: PerKind<Room>,
     /// Whether clients' writes wait for the first rise of the level.
     holds_writes: bool,
 }
@@ -276,17 +283,23 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         if !self.ids.is_available::<H>() {
             return false;
         }
-        let room = self.room_for_proposals();
-        let has_waited = room > 0 && self.requests.windows.next::<H>(&self.config.thresholds).is_some();
-        if !has_waited && self.requests.queued.is_empty() {
+        let has_queued = !self.requests.queued.is_empty();
+        if !has_queued && !self.requests.windows.has_waiting() {
             return false;
         }
-        let mut batch = Batch { proposals: Vec::new(), room, holds_writes: self.awaits_first_raise() };
+        let room = self.room_for_proposals();
+        let rooms = self.rooms_for_own_writes();
+        let has_waited =
+            room > 0 && self.requests.windows.next::<H>(&rooms, &self.config.thresholds).is_some();
+        if !has_waited && !has_queued {
+            return false;
+        }
+        let mut batch = Batch { proposals: Vec::new(), room, rooms, holds_writes: self.awaits_first_raise() };
 
         // The writes that have waited for room go first, so that newer ones cannot starve them.
         while !batch.is_full()
             && self.ids.is_available::<H>()
-            && let Some((key, class)) = self.requests.windows.next::<H>(&self.config.thresholds)
+            && let Some((key, class)) = self.requests.windows.next::<H>(&batch.rooms, &self.config.thresholds)
         {
             self.requests.windows.end_wait(key, class);
             self.attempt(key, &mut batch, out);
@@ -301,8 +314,9 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             // The request may have timed out or been cancelled while it waited.
             let Requests { pending, windows, queued, .. } = &mut self.requests;
             let Some(Pending { claim, .. }) = pending.get(&key) else { continue };
-            let fits =
-                |claim: &Claim| !batch.is_full() && windows.admits::<H>(claim, &self.config.thresholds);
+            let fits = |claim: &Claim| {
+                !batch.is_full() && windows.admits::<H>(claim, &batch.rooms, &self.config.thresholds)
+            };
             match claim {
                 _ if !self.ids.is_available::<H>() => queued.push(key),
                 Some(claim) if !fits(claim) => windows.wait(key, claim),
@@ -353,7 +367,8 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             unreachable!("a pending write has a claim")
         };
         windows.enter_flight(claim, self.now);
-        let is_urgent = claim.class == Class::Urgent;
+        let Claim { class, size_bytes, .. } = *claim;
+        let is_urgent = class == Class::Urgent;
         let caller = *caller;
 
         if is_oversized(&command) {
@@ -372,10 +387,14 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         // a parked write times out without effect.
         let awaits_raise = batch.holds_writes && matches!(caller, Caller::Client(_));
         let needs_own_store = self.node().is_leader() || !is_renewal(&command);
-        if awaits_raise || (self.cannot_apply() && needs_own_store) {
+        if awaits_raise || (self.cannot_apply() && needs_own_store) || self.is_leader_gone() {
             return self.park(key, Failure::Refused(Refusal::NotLeader { hint: None }));
         }
 
+        if let Some(kind) = class.kind() {
+            batch.rooms[kind] = batch.rooms[kind].without(size_bytes);
+            self.end_turn_of_own_writes(kind);
+        }
         let proposal = (self.begin_attempt(key), command);
         if is_raise {
             // It must not wait for the batch, which a configuration change may overtake.
@@ -480,7 +499,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
     }
 
     /// Notices a new leader and a newly applied term.
-    pub(super) fn follow_leadership(&mut self) {
+    pub(super) fn follow_leadership(&mut self, out: &mut Output) {
         let leadership @ (term, leader) = self.leadership();
         let node = self.replica.node();
         let requests = &mut self.requests;
@@ -507,32 +526,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         if applied_term > requests.applied_term {
             requests.applied_term = applied_term;
             requests.grace_until = Some(self.now + self.config.timeouts.election);
-        }
-    }
-
-    /// Recovers the [forwards](super::forwards) that a broken connection with `peer` may have lost.
-    pub(super) fn repeat_forwards(&mut self, peer: NodeId, out: &mut Output) {
-        let leader = self.node().leader();
-        let from = self.node().id();
-        let Requests { forwards, attempts, pending, .. } = &mut self.requests;
-        // Forwards and their answers use only the connections with the leader.
-        let Some(&last) = forwards.in_flight.last().filter(|_| leader == Some(peer)) else { return };
-        // The leader does not repeat an answer that was lost, so these forwards get an earlier deadline.
-        forwards.doubted = Some((last, self.now + self.config.timeouts.election));
-
-        // With a full disk, release 0.1.0 refuses the copy of a forward that it has accepted.
-        if self.levels.of_peers.get(&peer).is_none_or(|named| named.agreed == Level::FIRST) {
-            return;
-        }
-        // Each copy has the id and the term of its original, so the leader proposes at most one of the two.
-        for &request in &forwards.in_flight {
-            if let Some(Pending {
-                operation: Operation::Propose(command), forwarded_in: Some(term), ..
-            }) = attempts.get(&request).and_then(|key| pending.get(key))
-            {
-                let forward = Forward::Propose { request, term: *term, command: command.clone() };
-                out.effects.push(Effect::Send(Packet::Forward { from, to: peer, forward }));
-            }
+            self.give_up_on_gone_leaders(out);
         }
     }
 
@@ -547,12 +541,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
 
         // The leaders of earlier terms have had their time to answer. A client can read whether its write took effect.
         if self.requests.grace_until.take_if(|until| *until <= now).is_some() {
-            let Requests { pending, applied_term, .. } = &self.requests;
-            let is_orphan = |pending: &Pending| pending.forwarded_in.is_some_and(|term| term < *applied_term);
-            let orphans = pending.iter().filter(|(_, pending)| is_orphan(pending)).map(|(key, _)| *key);
-            for key in orphans.collect::<Vec<_>>() {
-                self.give_up(key, out);
-            }
+            self.give_up_orphans(|_| true, out);
         }
 
         // The answers to these forwards were probably lost with a connection, and newer writes need their places.

@@ -348,6 +348,46 @@ pub trait Rules: Clone + Copy + Debug + Default + Eq + Hash {
         true
     }
 
+    /// Whether a connection is replaced when its peer reads nothing more from it.
+    fn ends_stalled_connection() -> bool {
+        true
+    }
+
+    /// Whether a member whose dials fail asks the peer to open a connection for it.
+    fn asks_for_call_back() -> bool {
+        true
+    }
+
+    /// Whether a leader steps down if its entries reach no quorum, although its heartbeats do.
+    fn blocked_leader_steps_down() -> bool {
+        true
+    }
+
+    /// Whether a follower tells its leader that its forwarded writes do not get through.
+    fn complains_of_blocked_forwards() -> bool {
+        true
+    }
+
+    /// Whether a leader holds back writes while a live voter is too far behind.
+    fn bounds_lag() -> bool {
+        true
+    }
+
+    /// Whether a catch-up pauses while it delays the entries that a quorum can commit without it.
+    fn catch_up_yields() -> bool {
+        true
+    }
+
+    /// Whether a follower campaigns as soon as its leader's process has ended.
+    fn fails_over_at_once() -> bool {
+        true
+    }
+
+    /// Whether that campaign repeats its pre-vote soon. A voter ignores it until it has noticed the crash itself.
+    fn repeats_pre_vote_soon() -> bool {
+        true
+    }
+
     /// Whether a bootstrap waits until all seeds have recorded the same member list.
     fn bootstrap_needs_agreement(agreed: usize, seeds: usize) -> bool {
         agreed == seeds

@@ -4,7 +4,8 @@
 //! ignored that, slow disks would make each round end before its votes arrive. So the timer stands still while this
 //! member syncs a term or a vote, and then allows for the syncs of the others.
 //!
-//! A follower's wait for a silent leader never grows, because a heartbeat needs no disk.
+//! A follower's wait for a silent leader never grows, because a heartbeat needs no disk. After the leader's
+//! [crash](super::failover) it is much shorter.
 //!
 //! `H` holds the rules that a checker replaces to inject a bug.
 
@@ -52,6 +53,12 @@ impl Timers {
     pub(super) fn begin_election_at(&mut self, at: Duration) {
         self.due[Timer::Election as usize] = Some(at);
     }
+
+    /// Makes the election timer fire by then, if it runs.
+    pub(super) fn hasten_election(&mut self, at: Duration) {
+        let due = &mut self.due[Timer::Election as usize];
+        *due = due.map(|due| due.min(at));
+    }
 }
 
 impl<R: replica::Rules, H: Rules> Host<R, H> {
@@ -65,6 +72,10 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         if self.node().leader().is_some() {
             self.timers.campaign = None;
             self.timers.vote_time = Duration::ZERO;
+        }
+
+        if self.node().is_leader_fresh() || self.node().is_leader() {
+            self.failover.election = None;
         }
 
         for timer in effects.cancelled.iter() {
@@ -98,7 +109,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
     }
 
     /// The time that the syncs of other members may add to an election.
-    fn election_allowance(&self) -> Duration {
+    pub(super) fn election_allowance(&self) -> Duration {
         H::election_allowance(self.delays.sync.max(self.timers.vote_time))
     }
 
@@ -120,21 +131,22 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
                 let allowance = H::election_allowance(delay.min(self.delays.sync));
                 election + allowance.min(patience.saturating_sub(2 * election))
             }
-            // Neither a heartbeat nor a pre-vote needs a sync.
-            Timer::Election
-                if node.leader().is_some() || matches!(node.role(), Role::PreCandidate { .. }) =>
-            {
-                election + self.jitter()
+            Timer::Election => {
+                let least = self.fast_election_timeout().unwrap_or(election);
+                // Neither a heartbeat nor a pre-vote needs a sync.
+                let needs_no_sync =
+                    node.leader().is_some() || matches!(node.role(), Role::PreCandidate { .. });
+                let allowance = if needs_no_sync { Duration::ZERO } else { self.election_allowance() };
+                least + self.jitter(least) + allowance
             }
-            Timer::Election => election + self.jitter() + self.election_allowance(),
         }
     }
 
-    /// A random time below one election timeout, so that split votes are rare (§5.2).
-    fn jitter(&self) -> Duration {
+    /// A random time below `limit`, so that split votes are rare (§5.2).
+    fn jitter(&self, limit: Duration) -> Duration {
         // It depends on the time and not on a generator's state, so that models can merge paths.
         let mut random = Random::new(self.config.seed ^ self.now.as_micros() as u64);
-        let micros = u64::try_from(self.config.timeouts.election.as_micros()).unwrap_or(u64::MAX);
+        let micros = u64::try_from(limit.as_micros()).unwrap_or(u64::MAX);
         Duration::from_micros(random.below(micros.max(1)))
     }
 }

@@ -5,6 +5,7 @@
 //! its *window*. Further writes wait at the member, where they have no effect if they time out or are cancelled.
 //!
 //! Small and large writes have a window each, so that neither waits for the other's queue. Urgent writes have no limit.
+//! At a leader, a write also waits while a voter [lags](super::lag) too far.
 //!
 //! A queue that lasts is cut to what it has drained in half a request timeout. The newest writes are refused, because
 //! they would time out anyway.
@@ -18,8 +19,9 @@ use core::time::Duration;
 use super::backlog::ENTRY_OVERHEAD_BYTES;
 use super::lanes::is_urgent;
 use super::requests::{Caller, Key};
+use super::room::{Kind, PerKind, Room};
 use super::{Host, Rules, Thresholds};
-use crate::core::{replica, state_machine};
+use crate::core::replica;
 
 /// A window grows to at most this multiple of the bytes that it has carried in time.
 const GROWTH_MAX: u64 = 4;
@@ -34,24 +36,41 @@ pub(super) enum Class {
     Large,
 }
 
+impl Class {
+    /// The kind of lag that holds up a write of this class.
+    pub(super) fn kind(self) -> Option<Kind> {
+        match self {
+            Class::Urgent => None,
+            Class::Small => Some(Kind::Small),
+            Class::Large => Some(Kind::Large),
+        }
+    }
+}
+
+impl From<Kind> for Class {
+    fn from(kind: Kind) -> Class {
+        match kind {
+            Kind::Small => Class::Small,
+            Kind::Large => Class::Large,
+        }
+    }
+}
+
 /// What a write takes of its window.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Claim {
     pub(super) class: Class,
-    size_bytes: u64,
+    pub(super) size_bytes: u64,
     /// When the write went into flight, and the bytes of its window in flight then.
     flight: Option<(Duration, u64)>,
 }
 
 impl Claim {
     pub(super) fn new<H: Rules>(caller: Caller, command: &[u8], thresholds: &Thresholds) -> Claim {
-        let is_small = command.len() as u64 <= thresholds.small_write_bytes && H::small_writes_pass();
         let class = if !matches!(caller, Caller::Client(_)) || is_urgent::<H>(command) {
             Class::Urgent
-        } else if is_small && !state_machine::keeps_order(command) {
-            Class::Small
         } else {
-            Class::Large
+            Kind::of::<H>(command, thresholds).into()
         };
         Claim { class, size_bytes: ENTRY_OVERHEAD_BYTES + command.len() as u64, flight: None }
     }
@@ -132,6 +151,10 @@ impl Windows {
         self.0.iter().flat_map(|window| window.waiting.keys().copied())
     }
 
+    pub(super) fn has_waiting(&self) -> bool {
+        self.0.iter().any(|window| window.waiting_bytes > 0)
+    }
+
     /// Whether no window counts a write.
     pub(super) fn is_empty(&self) -> bool {
         self.0.iter().all(|window| {
@@ -156,8 +179,15 @@ impl Windows {
     }
 
     /// Whether a write may go into flight now. It must not overtake an earlier one of its class.
-    pub(super) fn admits<H: Rules>(&self, claim: &Claim, thresholds: &Thresholds) -> bool {
-        self.0[claim.class as usize].waiting.is_empty() && self.has_room::<H>(claim.class, thresholds)
+    pub(super) fn admits<H: Rules>(
+        &self,
+        claim: &Claim,
+        rooms: &PerKind<Room>,
+        thresholds: &Thresholds,
+    ) -> bool {
+        self.0[claim.class as usize].waiting.is_empty()
+            && self.has_room::<H>(claim.class, thresholds)
+            && claim.class.kind().is_none_or(|kind| rooms[kind].fits(claim.size_bytes))
     }
 
     fn has_room<H: Rules>(&self, class: Class, thresholds: &Thresholds) -> bool {
@@ -170,11 +200,25 @@ impl Windows {
         window.waiting_bytes += claim.size_bytes;
     }
 
-    /// The next waiting write that its window admits: an urgent one, or else the oldest.
-    pub(super) fn next<H: Rules>(&self, thresholds: &Thresholds) -> Option<(Key, Class)> {
+    /// The oldest waiting write of a class and its size, if its window admits it.
+    pub(super) fn first_admitted<H: Rules>(
+        &self,
+        class: Class,
+        thresholds: &Thresholds,
+    ) -> Option<(Key, u64)> {
+        let (key, size_bytes) = self.0[class as usize].waiting.first_key_value()?;
+        self.has_room::<H>(class, thresholds).then_some((*key, *size_bytes))
+    }
+
+    /// The next waiting write that its window and the voters' lag admit: an urgent one, or else the oldest.
+    pub(super) fn next<H: Rules>(
+        &self,
+        rooms: &PerKind<Room>,
+        thresholds: &Thresholds,
+    ) -> Option<(Key, Class)> {
         let first = |class: Class| {
-            let (key, _) = self.0[class as usize].waiting.first_key_value()?;
-            self.has_room::<H>(class, thresholds).then_some((*key, class))
+            let (key, size_bytes) = self.first_admitted::<H>(class, thresholds)?;
+            class.kind().is_none_or(|kind| rooms[kind].fits(size_bytes)).then_some((key, class))
         };
         first(Class::Urgent).or_else(|| [Class::Small, Class::Large].into_iter().filter_map(first).min())
     }

@@ -147,7 +147,10 @@ impl SettingsService {
             &Setting::ReadLeaseMillis(millis) => {
                 let delay = self.member.client.timeouts().failover_delay(Duration::from_millis(millis.into()));
                 (!delay.is_zero()).then(|| {
-                    format!("failover is slower by up to {delay:?}: the lease outlasts the election timeout")
+                    format!(
+"failover is slower by up to {delay:?}: the lease outlasts the election timeout. After a crash of \
+                         the leader's process, writes wait for the whole lease"
+)
                 })
             }
             _ => None,

@@ -79,6 +79,8 @@ enum CheckError {
     EtcdTimeout,
     #[error("{}", .0.message())]
     Takeover(tonic::Status),
+    #[error("this member's writes do not get through to the leader: check the MTU")]
+    Blocked,
     #[error("this member is a learner")]
     Learner,
     #[error("this member is new, and does not vote in all its groups yet: see `dkv shard list`")]
@@ -213,6 +215,7 @@ impl Check {
     /// Checks one Raft group.
     async fn run(self, client: &Client) -> Result<(), CheckError> {
         let status = client.raft_status();
+        let is_blocked = |peer| client.metrics().peer_progress.lock().blocked.contains_key(&peer);
         match self {
             Check::DataCorruption => client.integrity().alarm().map(CheckError::Corrupt).map_or(Ok(()), Err),
             Check::SerializableRead => {
@@ -225,6 +228,8 @@ impl Check {
                 outcome.map_err(CheckError::Engine)
             }
             Check::LinearizableRead if status.leader.is_none() => Err(CheckError::NoLeader),
+            // The read's packets are small, and would pass. A load balancer must not send writes here.
+            Check::LinearizableRead if status.leader.is_some_and(is_blocked) => Err(CheckError::Blocked),
             Check::LinearizableRead => match timeout(READ_TIMEOUT, client.read()).await {
                 Ok(read) => read.map(drop).map_err(CheckError::Read),
                 Err(_) => Err(CheckError::Timeout),

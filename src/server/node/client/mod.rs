@@ -277,7 +277,13 @@ impl Client {
 
     /// The disk and the links of this member that are slow now, each with the time of a slow operation.
     pub(crate) fn slow_parts(&self) -> BTreeMap<Part, Duration> {
-        self.metrics.slowness.at(Instant::now(), self.config.timeouts.election)
+        let election = self.config.timeouts.election;
+        let mut slow = self.metrics.slowness.at(Instant::now(), election);
+        // No operation ends on a blocked link. Its entries had waited for three election timeouts when that was noticed.
+        for (peer, since) in &self.metrics.peer_progress.lock().blocked {
+            slow.insert(Part::Link(*peer), 3 * election + since.elapsed());
+        }
+        slow
     }
 
     /// Changes the quota and the limits on history. Returns false if the server is stopping or overloaded.

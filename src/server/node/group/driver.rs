@@ -292,6 +292,7 @@ impl<R: Rules> Driver<R> {
         if has_sampled {
             self.tend_log();
             self.publish_quota();
+            self.publish_peer_progress();
             self.channels.timers.save(self.host.saved_timers(), &self.channels.process);
         }
     }

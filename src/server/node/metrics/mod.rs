@@ -8,6 +8,7 @@
 pub(crate) mod activity;
 pub(crate) mod backups;
 pub(crate) mod integrity;
+pub(crate) mod peers;
 pub(crate) mod pullers;
 pub(crate) mod slowness;
 pub(crate) mod snapshot_faults;
@@ -20,6 +21,7 @@ use std::time::Duration;
 use self::activity::Activity;
 use self::backups::BackupHealth;
 use self::integrity::Integrity;
+use self::peers::SharedPeerProgress;
 use self::pullers::Pullers;
 use self::slowness::Slowness;
 use self::snapshot_faults::SnapshotFaults;
@@ -133,6 +135,7 @@ pub struct Metrics {
     pub(crate) integrity: Integrity,
     pub(crate) pullers: Pullers,
     pub(crate) slowness: Slowness,
+    pub(crate) peer_progress: SharedPeerProgress,
     traffic: Mutex<BTreeMap<NodeId, Arc<Traffic>>>,
     connections: Mutex<BTreeMap<NodeId, ConnectionHistory>>,
 }
@@ -160,6 +163,7 @@ impl Default for Metrics {
             integrity: Integrity::default(),
             pullers: Pullers::default(),
             slowness: Slowness::default(),
+            peer_progress: SharedPeerProgress::default(),
             traffic: Mutex::default(),
             connections: Mutex::default(),
         }

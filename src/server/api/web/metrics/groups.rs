@@ -8,6 +8,7 @@ use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::metrics::MetricType;
 
 use super::{Exporter, Labels, activity, member_label};
+use crate::core::host::Lag;
 use crate::core::kv::View;
 use crate::core::machine::{Meta, Tables};
 use crate::core::raft::NodeId;
@@ -16,6 +17,12 @@ use crate::server::node::metrics::slowness::Part;
 use crate::server::node::quota::db_sizes;
 use crate::server::node::shards::Shards;
 use crate::server::proto::dkv::ReplicaState;
+
+fn lag_labels(lag: &Lag) -> Labels {
+    let mut labels = member_label("To", lag.voter);
+    labels.push(("writes", if lag.is_large { "large" } else { "small" }.into()));
+    labels
+}
 
 /// Collects the metrics of one Raft group.
 pub(super) struct GroupMetrics {
@@ -235,6 +242,19 @@ impl GroupMetrics {
                 "dkv_peer_answers",
                 "Whether a peer (To) is responding. Only the leader reports this.",
                 peers.map(|id| (member_label("To", id), u64::from(!is_silent(id)))).collect(),
+            )?;
+            let lags = self.client.metrics().peer_progress.lock().lags.clone();
+            out.family(
+                MetricType::Gauge,
+                "dkv_peer_lag_bytes",
+                "Bytes of the log that a voter (To) has not acknowledged, for small and large writes. A leader reports this once it has appended 512 KiB.",
+                lags.iter().map(|lag| (lag_labels(lag), lag.lag_bytes)).collect(),
+            )?;
+            out.family(
+                MetricType::Gauge,
+                "dkv_peer_lag_bound_bytes",
+                "The lag of a voter (To) at which writes wait for it, or 0 while it is exempt. It comes with dkv_peer_lag_bytes.",
+                lags.iter().map(|lag| (lag_labels(lag), lag.bound_bytes.unwrap_or(0))).collect(),
             )?;
         }
         out.histograms(

@@ -81,6 +81,14 @@ impl<R: Rules> Driver<R> {
                         revision.0
                     ));
                 }
+                Effect::SteppedDown => self.warn(
+                    "stepping down as the leader: this member's heartbeats reach a quorum, but its entries do not"
+                        .to_owned(),
+                ),
+                Effect::Complained(voter) => self.warn(format!(
+                    "transferring leadership: the writes that member {} forwards do not reach this member",
+                    self.name(voter)
+                )),
                 Effect::MovingLeader(to) => {
                     let to = self.name(to);
                     self.warn(format!("transferring leadership to {to}, which is in the leader-region"));
@@ -220,6 +228,26 @@ impl<R: Rules> Driver<R> {
         }
         self.stalls_version += 1;
         self.channels.publish_stalls.publish(self.stalls_version, self.stalls.clone());
+    }
+
+    /// Publishes the voters' lag and the blocked links, and warns of each link that has become blocked.
+    pub(super) fn publish_peer_progress(&self) {
+        let mut progress = self.metrics.peer_progress.lock();
+        progress.lags.clear();
+        progress.lags.extend(self.host.lags());
+
+        let before = take(&mut progress.blocked);
+        for peer in self.host.blocked_peers() {
+            let since = before.get(&peer).copied().unwrap_or_else(|| {
+                self.warn(format!(
+                    "member {} answers, but no entries or writes get through to it, even on new connections. Large \
+                     packets are probably lost: check that both machines and the network between them agree on the MTU",
+                    self.name(peer)
+                ));
+                Instant::now().into_std()
+            });
+            progress.blocked.insert(peer, since);
+        }
     }
 
     /// Counts and logs that the leader has replaced a dead voter, or evicted a dead learner.
