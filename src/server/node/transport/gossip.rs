@@ -14,7 +14,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use foca::{
-    AccumulatingRuntime, Foca, Identity as _, NoCustomBroadcast, PeriodicParams, PostcardCodec, State, Timer,
+    AccumulatingRuntime, Foca, Identity as _, Member, NoCustomBroadcast, PeriodicParams, PostcardCodec,
+    State, Timer,
 };
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
@@ -100,6 +101,8 @@ pub(super) struct Gossip<F> {
     peers: BTreeMap<NodeId, Peer>,
     connect: F,
     last_greeted: NodeId,
+    /// When the suspects were last listed, and those that there were.
+    suspects: (Duration, Vec<Member<Identity>>),
     client: Client,
     addresses: (u64, Advertised, Publisher<u64, Advertised>),
 }
@@ -140,6 +143,7 @@ impl<F: Fn(Outbox)> Gossip<F> {
             peers: BTreeMap::new(),
             connect,
             last_greeted: NodeId(0),
+            suspects: (Duration::ZERO, Vec::new()),
             client,
             addresses: (0, Advertised::default(), addresses),
         }
@@ -170,6 +174,7 @@ impl<F: Fn(Outbox)> Gossip<F> {
             if greet_at <= now {
                 greet_at = now + period;
                 self.outbid_copies();
+                self.repeat_suspicions(now);
                 self.greet();
             }
             self.carry_out(now);
@@ -185,6 +190,24 @@ impl<F: Fn(Outbox)> Gossip<F> {
         if let Some(renewed) = later.and_then(|later| Identity { address: own.address, ..later }.renew()) {
             drop(self.foca.change_identity(renewed, &mut self.effects));
         }
+    }
+
+    /// Spreads each suspicion again that has outlasted its time. foca sends an update only a few times. If a dead
+    /// connection takes them all, the suspect never hears of it, and so never refutes it.
+    fn repeat_suspicions(&mut self, now: Duration) {
+        let (listed_at, earlier) = &self.suspects;
+        if now < *listed_at + 2 * SUSPICION_ELECTIONS * self.client.timeouts().election {
+            return;
+        }
+        let suspects = self.foca.iter_members().filter(|member| member.state() == State::Suspect);
+        let suspects = Vec::from_iter(suspects.cloned());
+        // Only a higher incarnation makes it news. The suspect refutes that like any other.
+        let renew = |member: &Member<Identity>| {
+            Member::new(member.id().clone(), member.incarnation().saturating_add(1), State::Suspect)
+        };
+        let lasting = suspects.iter().filter(|member| earlier.contains(member));
+        drop(self.foca.apply_many(lasting.map(renew), true, &mut self.effects));
+        self.suspects = (now, suspects);
     }
 
     /// Greets the members that are new, and the next one that gossip has as dead or does not know.
