@@ -261,6 +261,15 @@ impl Credentials {
     /// The server's certificate is not trusted, or the server does not use TLS. If the server rejects the
     /// client certificate, the error may appear only at the first read.
     pub async fn connect(&self, address: &str, stream: TcpStream) -> io::Result<Stream> {
+        self.connect_on(address, stream).await
+    }
+
+    /// Like [`Credentials::connect`], on any stream.
+    pub(crate) async fn connect_on(
+        &self,
+        address: &str,
+        stream: impl Connection + 'static,
+    ) -> io::Result<Stream> {
         let host = host(address).ok_or(io::ErrorKind::InvalidInput)?;
         Ok(Box::new(TlsConnector::from(self.configs().client).connect(host, stream).await?))
     }

@@ -62,8 +62,8 @@ impl<S: AsyncRead + Unpin> FrameReader<S> {
         FrameReader { stream, content_bytes_max, buffered_bytes: 0, gathered: Vec::new() }
     }
 
-    /// Waits for the next frame. Sets `has_begun` once its header has arrived.
-    pub(super) async fn next(&mut self, has_begun: &mut bool) -> io::Result<Frame<'_>> {
+    /// Waits for the next frame.
+    pub(super) async fn next(&mut self) -> io::Result<Frame<'_>> {
         self.stream.consume(std::mem::take(&mut self.buffered_bytes));
         self.gathered.clear();
         self.gathered.shrink_to(KEPT_BUFFER_BYTES);
@@ -76,7 +76,6 @@ impl<S: AsyncRead + Unpin> FrameReader<S> {
         if length > self.content_bytes_max {
             return Err(io::ErrorKind::InvalidData.into());
         }
-        *has_begun = true;
 
         let frame = if self.stream.buffer().len() >= length {
             self.buffered_bytes = length;
@@ -126,9 +125,9 @@ mod tests {
             tokio::spawn(async move { near.write_all(&bytes).await });
             let mut reader = FrameReader::new(far, 1 << 20);
             for content in &contents {
-                assert!(reader.next(&mut false).await.expect("it is intact").content == content);
+                assert!(reader.next().await.expect("it is intact").content == content);
             }
-            assert!(reader.next(&mut false).await.is_err());
+            assert!(reader.next().await.is_err());
         }
     }
 
@@ -138,7 +137,7 @@ mod tests {
         let mut damaged = intact.clone();
         damaged[15] ^= 1;
         for (bytes, limit) in [(&damaged[..], 100), (&intact[..27], 100), (&intact[..], 19)] {
-            assert!(FrameReader::new(bytes, limit).next(&mut false).await.is_err());
+            assert!(FrameReader::new(bytes, limit).next().await.is_err());
         }
     }
 }

@@ -3,7 +3,8 @@
 //! ```text
 //! hello     magic "DKVPEERS"  lowest version u16  highest version u16  length u32  content
 //! content   cluster u64  from u64  to u64  directory u64  generation u64  token u64  term u64  last index u64
-//!           lane u64: 0 control, 1 bulk, 2 gossip (since version 5), 3 one request, 4 entries (both since version 7)
+//!           lane u64: 0 control, 1 bulk, 2 gossip (since version 5), 3 one request, 4 entries (both since version 7),
+//!           5 a call back, 6 a sentinel (both since version 8)
 //!           count u32  (member u64  directory u64)*: the peers that the sender has met; absent in release 0.1.0
 //!           level u8: the highest feature level that the sender agrees to; since version 4
 //!           holder, optional: from u64  five words as from directory on  peers met; since version 7
@@ -26,7 +27,7 @@ use crate::core::raft::{Index, NodeId, Term};
 use crate::server::node::membership::admission::OTHER_CLUSTER;
 
 /// The versions of the peer protocol that this build speaks.
-const VERSIONS: RangeInclusive<u16> = 2..=7;
+const VERSIONS: RangeInclusive<u16> = 2..=8;
 
 /// From this version on, a leader sends its durable position.
 pub(super) const POSITION_FRAMES_SINCE: u16 = 3;
@@ -42,6 +43,9 @@ pub(super) const ENTRIES_SINCE: u16 = 7;
 
 /// From this version on, a request follows a handshake on the same connection.
 pub(super) const REQUESTS_SINCE: u16 = 7;
+
+/// From this version on, a member sends receipts, calls back, and keeps sentinels.
+pub(super) const RECEIPTS_SINCE: u16 = 8;
 
 /// From this feature level on, every member speaks [`REQUESTS_SINCE`], so a request without a handshake is a stranger's.
 pub(super) const PROOF_LEVEL: Level = Level::EPOCHS;
@@ -199,6 +203,8 @@ impl Hello {
             2 => Lane::Gossip,
             3 => Lane::Request,
             4 => Lane::Entries,
+            5 => Lane::CallBack,
+            6 => Lane::Sentinel,
             _ => Lane::Control,
         };
         // An earlier version ends before one of these fields.
@@ -321,8 +327,8 @@ mod tests {
     #[test]
     fn two_builds_speak_the_highest_common_version() {
         assert_eq!(common_version(&(1..=2)), Ok(2));
-        assert_eq!(common_version(&(1..=9)), Ok(7));
-        assert_eq!(common_version(&(8..=9)), Err(VersionMismatch(8..=9)));
+        assert_eq!(common_version(&(1..=9)), Ok(8));
+        assert_eq!(common_version(&(9..=10)), Err(VersionMismatch(9..=10)));
         assert_eq!((check_level(3, Level::FIRST), check_level(4, Level::HISTORY)), (Ok(3), Ok(4)));
         assert!(check_level(3, Level::HISTORY).is_err() && check_level(5, Level::QUEUES).is_err());
         assert!(check_level(6, Level::QUEUES).is_ok() && check_level(6, Level::EPOCHS).is_err());

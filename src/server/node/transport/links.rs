@@ -16,7 +16,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use nix::sys::socket::{setsockopt, sockopt};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream, lookup_host};
 use tokio::time::sleep;
 use tokio_rustls::rustls::pki_types::CertificateDer;
@@ -53,20 +53,15 @@ pub(super) struct Link {
 }
 
 impl Link {
-    /// Completes when a connection on which the peer sends nothing has ended, or should be replaced by QUIC.
-    pub(super) async fn ended(&mut self) {
-        let Link { stream, awaited } = self;
+    /// The stream, and a future that completes when it should be replaced by QUIC.
+    pub(super) fn into_parts(self) -> (Stream, impl Future<Output = ()>) {
         let has_quic = async {
-            match awaited {
-                Some(wanted) => drop(wanted.connected().await),
+            match self.awaited {
+                Some(mut wanted) => drop(wanted.connected().await),
                 None => pending().await,
             }
         };
-        tokio::select! {
-            biased;
-            _ = stream.read_u8() => {}
-            () = has_quic => {}
-        }
+        (self.stream, has_quic)
     }
 }
 
@@ -74,6 +69,8 @@ impl Link {
 pub(super) enum Arrival {
     Tcp(TcpStream),
     Quic(Incoming, Result<(), TlsMismatch>),
+    /// This member has opened it for a peer, which now acts as if it had dialled.
+    CallBack(Stream),
 }
 
 /// An incoming connection whose sender has proven nothing yet.
@@ -123,6 +120,10 @@ impl Links {
         Ok(Links { quic: Some(Quic::start(socket, credentials, advertised)?), ..self })
     }
 
+    pub(super) fn has_quic(&self) -> bool {
+        self.quic.is_some()
+    }
+
     pub(crate) fn quic_counters(&self) -> Option<&QuicCounters> {
         self.quic.as_ref().map(|quic| &*quic.counters)
     }
@@ -142,9 +143,7 @@ impl Links {
 
     /// As [`connect`](Links::connect). Over QUIC, what the connection sends waits for those of a higher `priority`.
     pub(super) async fn open(&self, address: &str, priority: i32) -> io::Result<Link> {
-        let Some(quic) = &self.quic else {
-            return Ok(Link { stream: self.connect_tcp(address).await?, awaited: None });
-        };
+        let Some(quic) = &self.quic else { return self.open_tcp(address).await };
         let mut wanted = quic.want(address);
         let head_start = if wanted.lacks_quic() { Duration::ZERO } else { HEAD_START };
         let over_tcp = async {
@@ -158,6 +157,32 @@ impl Links {
         };
         wanted.note_tcp();
         Ok(Link { stream, awaited: Some(wanted) })
+    }
+
+    /// As [`open`](Links::open), but never over QUIC.
+    pub(super) async fn open_tcp(&self, address: &str) -> io::Result<Link> {
+        Ok(Link { stream: self.connect_tcp(address).await?, awaited: None })
+    }
+
+    /// Acts as the dialler on a stream that the peer at `address` has opened.
+    ///
+    /// That stream has its own TLS, in which each certificate was checked for the other role. A second handshake inside it
+    /// makes the checks of a dial: the host's name here, and the allowed names and the usage at the peer.
+    pub(super) async fn open_on(&self, address: &str, stream: Stream) -> io::Result<Link> {
+        let stream = match &self.credentials {
+            Some(credentials) => credentials.connect_on(address, stream).await?,
+            None => stream,
+        };
+        Ok(Link { stream, awaited: None })
+    }
+
+    /// The other end of [`open_on`](Links::open_on).
+    async fn accept_on(&self, stream: Stream) -> io::Result<(Incoming, Result<(), TlsMismatch>)> {
+        let Some(credentials) = &self.credentials else {
+            return Ok((Incoming { stream, ends: None }, Ok(())));
+        };
+        let (stream, shown) = credentials.accept_on(None, stream).await?;
+        Ok((Incoming { stream, ends: None }, check_usage(credentials, shown.as_ref(), None)))
     }
 
     async fn connect_tcp(&self, address: &str) -> io::Result<Stream> {
@@ -200,7 +225,10 @@ impl Links {
         let stream = match arrival {
             Arrival::Tcp(stream) => stream,
             Arrival::Quic(incoming, fit) => return Ok((incoming, fit)),
+            Arrival::CallBack(stream) => return self.accept_on(stream).await,
         };
+        // This end sends the packets if the connection is a call back.
+        stream.set_nodelay(true)?;
         set_keepalive(&stream)?;
         let ends = Ends::of(&stream);
         let (stream, fit): (Stream, _) = match (&self.credentials, tls::is_spoken(&stream).await?) {

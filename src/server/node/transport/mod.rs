@@ -19,6 +19,7 @@ pub mod links;
 mod opening;
 pub(crate) mod peers;
 pub(crate) mod quic;
+mod receipts;
 pub(crate) mod requests;
 #[doc(hidden)]
 pub mod rpc;

@@ -26,6 +26,10 @@ pub(crate) enum Lane {
     Request = 3,
     /// Appends, forwarded writes and their responses.
     Entries = 4,
+    /// A connection on which the receiver then makes a handshake of its own, because its dials fail. It has no queue.
+    CallBack = 5,
+    /// An idle connection, whose end may show that the peer has crashed. It has no queue.
+    Sentinel = 6,
 }
 
 impl Lane {
@@ -40,8 +44,8 @@ impl Lane {
     /// Over QUIC, the lanes share one connection, which sends the one with the highest priority first.
     pub(super) fn priority(self) -> i32 {
         match self {
-            Lane::Control | Lane::Gossip => 1,
-            Lane::Entries | Lane::Request => 0,
+            Lane::Control | Lane::Gossip | Lane::Sentinel => 1,
+            Lane::Entries | Lane::Request | Lane::CallBack => 0,
             Lane::Bulk => -1,
         }
     }

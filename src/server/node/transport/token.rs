@@ -27,8 +27,8 @@ pub(crate) const DEFAULT_TOKEN: &str = "dkv";
 const TOKENS_MAX: usize = 16;
 
 /// What a member logs when a process that wants to join has another token.
-pub(super) const REMEDY: &str =
-    "Correct its --initial-cluster-token, or the peer addresses that it was given";
+pub(super) const REMEDY: &str = "Correct its --initial-cluster-token, or the peer addresses that it was given. \
+    A member that `member add` has added joins nevertheless";
 
 /// The id of a cluster with these initial members, in the order of their names. The number of groups counts too, so
 /// that initial members that disagree on it do not accept each other.

@@ -1,18 +1,21 @@
 //! The incoming connections of one group: handshakes, admission, RPCs, and the packets of admitted peers.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::future::pending;
 use std::io;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use tokio::io::AsyncReadExt;
+use tokio::io::{AsyncReadExt, ReadHalf, split};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
+use super::contacts::{CALL_BACKS_MAX, Contacts};
 use super::gate::{Gate, Greeting, wait_until_outdated};
 use super::port::{PeerPort, Visit};
 use crate::core::codec::from_bytes;
+use crate::core::codec::limits::PACKET_BYTES_MAX;
 use crate::core::host::admission::{LogPosition, PEERS_MAX};
 use crate::core::host::{Input, Packet, PeerLevels};
 use crate::core::raft::NodeId;
@@ -24,15 +27,13 @@ use crate::server::node::metrics::slowness::Part;
 use crate::server::node::monitor::report::Reporter;
 use crate::server::node::transport::addresses::Advertised;
 use crate::server::node::transport::frame::{FRAME_HEADER_BYTES, Frame, FrameReader, position};
-use crate::server::node::transport::handshake::{HANDSHAKE_TIMEOUT, Hello, readable_level};
+use crate::server::node::transport::handshake::{HANDSHAKE_TIMEOUT, Hello, RECEIPTS_SINCE, readable_level};
 use crate::server::node::transport::links::Incoming;
 use crate::server::node::transport::opening::{HANDSHAKES_MAX, Opening};
 use crate::server::node::transport::peers::Lane;
+use crate::server::node::transport::receipts::{self, Counted, Tally};
 use crate::server::node::transport::{gossip, inquiries, requests, rpc};
 use crate::server::tls::Stream;
-
-/// The largest frame on the lanes for control and entries: an append of several entries, or one entry of the largest request.
-const PACKET_BYTES_MAX: usize = 16 << 20;
 
 /// The largest frame on the bulk lane. The reply to a forwarded delete can hold all deleted values.
 const BULK_BYTES_MAX: usize = 1 << 30;
@@ -46,8 +47,8 @@ const RPC_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a connection pauses when the queue of the event loop is full.
 const FULL_QUEUE_PAUSE: Duration = Duration::from_millis(1);
 
-/// How many connections may carry packets at once. A peer that was cut off reconnects before this end notices.
-const RECEIVERS_MAX: usize = 6 * PEERS_MAX;
+/// How many lasting connections there may be. A peer has five lanes, and may reconnect before this end notices.
+const RECEIVERS_MAX: usize = 2 * 5 * PEERS_MAX;
 
 /// What the incoming connections of a member share.
 pub(super) struct Acceptor {
@@ -56,6 +57,7 @@ pub(super) struct Acceptor {
     pub(super) peer_levels: Sender<(NodeId, PeerLevels)>,
     pub(super) gossip: mpsc::Sender<Vec<u8>>,
     pub(super) port: PeerPort,
+    pub(super) contacts: Arc<Contacts>,
     pub(super) metrics: Arc<Metrics>,
     /// Starts when a peer first asks for the status, because it has a thread.
     pub(super) reporter: OnceLock<Reporter>,
@@ -137,6 +139,10 @@ impl Acceptor {
                     timeout(HANDSHAKE_TIMEOUT, gate.admit(incoming, &greeting)).await??;
                 port.deliver(gate.own.cluster, admitted, request);
             }
+            Visit::New(mut incoming, Opening::Hello(greeting)) if greeting.hello.lane == Lane::CallBack => {
+                timeout(HANDSHAKE_TIMEOUT, gate.answer(&mut incoming, &greeting)).await??;
+                self.contacts.take_call_back(greeting.hello.claim.from, incoming.stream);
+            }
             Visit::New(incoming, Opening::Hello(greeting)) => {
                 return timeout(HANDSHAKE_TIMEOUT, self.enter(incoming, greeting)).await?.map(Some);
             }
@@ -181,34 +187,58 @@ impl Acceptor {
         })
     }
 
-    /// Reads packets until the connection ends, or the peer is removed or outdated. It learns why when it reconnects.
-    async fn receive(self: Arc<Self>, connection: Connection) -> io::Result<()> {
-        let peer = connection.hello.claim.from;
-        let lane = connection.hello.lane;
-        let version = connection.version;
-        let mut was_used = false;
-        let ended = tokio::select! {
-            ended = self.receive_packets(connection, &mut was_used) => ended,
-            () = wait_for_removal(&self.gate.client.published.roster, peer) => Ok(()),
-            () = wait_until_outdated(&self.gate.client, version) => Ok(()),
+    /// Reads packets until the connection ends or is superseded, or the peer is removed or outdated. The peer learns why
+    /// when it reconnects.
+    async fn receive(self: Arc<Self>, connection: Connection) {
+        let Connection { hello, version, acknowledged, stream, .. } = connection;
+        let peer = hello.claim.from;
+        let lane = hello.lane;
+        let has_receipts = version >= RECEIPTS_SINCE;
+        let (ask, mut requests) = mpsc::channel(CALL_BACKS_MAX);
+        let presence =
+            self.contacts.of(peer).arrive(hello.claim.incarnation, lane, has_receipts.then_some(ask));
+
+        let (stream, mut back) = split(stream);
+        let read = Arc::<Tally>::default();
+        // The packets have a task of their own, so that each polls none of the other conditions.
+        let mut reader = JoinSet::new();
+        let counted = Counted { stream, read: Arc::clone(&read) };
+        reader.spawn(Arc::clone(&self).receive_packets(peer, lane, counted, acknowledged));
+        let send_receipts = async {
+            if has_receipts {
+                // A peer that has closed takes no more receipts, but its last packets are still to be read.
+                _ = receipts::send_all(&mut back, lane, &read, &mut requests).await;
+            }
+            pending::<()>().await;
         };
+        tokio::select! {
+            _ = reader.join_next() => {}
+            () = send_receipts => {}
+            () = presence.superseded() => {}
+            () = wait_for_removal(&self.gate.client.published.roster, peer) => {}
+            () = wait_until_outdated(&self.gate.client, version) => {}
+        }
         // A large reply may be lost. A new connection on this lane does not tell, because it may only be an introduction.
-        if lane == Lane::Bulk && was_used {
+        if lane == Lane::Bulk && read.get() > 0 {
             self.gate.client.notify(Input::Reconnected(peer));
         }
-        ended
     }
 
-    /// Sets `was_used` once a frame has begun.
-    async fn receive_packets(&self, connection: Connection, was_used: &mut bool) -> io::Result<()> {
-        let Connection { hello, mut acknowledged, stream, .. } = connection;
-        let from = hello.claim.from;
-        let lane = hello.lane;
+    async fn receive_packets(
+        self: Arc<Self>,
+        from: NodeId,
+        lane: Lane,
+        stream: Counted<ReadHalf<Stream>>,
+        mut acknowledged: Publisher<LogPosition, ()>,
+    ) -> io::Result<()> {
         let frame_bytes_max = match lane {
-            Lane::Control | Lane::Entries => PACKET_BYTES_MAX,
-            Lane::Bulk => BULK_BYTES_MAX,
+            Lane::Control => PACKET_BYTES_MAX,
+            // Release 0.1.3 could log an entry that fits into no packet. Its log goes on once a follower takes that.
+            Lane::Entries | Lane::Bulk => BULK_BYTES_MAX,
             Lane::Gossip => gossip::MESSAGE_BYTES_MAX,
-            Lane::Request => unreachable!("`open` passes a request to its handler"),
+            // It carries no frame, and a header is all that its reader needs room for.
+            Lane::Sentinel => FRAME_HEADER_BYTES,
+            Lane::Request | Lane::CallBack => unreachable!("`open` passes these connections on"),
         };
         let traffic = self.metrics.traffic_with(from);
         let mut frames = FrameReader::new(stream, frame_bytes_max);
@@ -220,7 +250,7 @@ impl Acceptor {
             }
         };
         loop {
-            let Frame { content, delay } = frames.next(was_used).await?;
+            let Frame { content, delay } = frames.next().await?;
             if lane == Lane::Entries && content.len() >= TIMED_BYTES_MIN {
                 self.metrics.slowness.add(Part::Link(from), delay);
             }

@@ -1,22 +1,22 @@
-//! Outgoing connections: the probes at the start, one sender per peer and lane, gossip, and the withdrawal of a refused start.
+//! Opens outgoing connections: the probes at the start, the dials of each lane, and the withdrawal of a refused start.
 
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use tokio::io::AsyncReadExt;
+use tokio::sync::mpsc;
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, timeout};
 
-use crate::core::codec::Wire;
+use super::contacts::{Contacts, Sighting};
 use crate::core::host::address::Address;
 use crate::core::host::admission::{Claim, Incarnation, LogPosition};
-use crate::core::host::{Input, Packet};
 use crate::core::machine::Level;
 use crate::core::raft::NodeId;
-use crate::server::handoff::{Receiver, Sender, Watch};
+use crate::server::handoff::{Sender, Watch};
 use crate::server::node::client::Client;
 use crate::server::node::error::ServerError;
 use crate::server::node::membership::admission::{self, Command, OTHER_CLUSTER_CAUSES};
@@ -24,39 +24,71 @@ use crate::server::node::membership::wait_for_removal;
 use crate::server::node::process::{Event, Process};
 use crate::server::node::transport::addresses::Addresses;
 use crate::server::node::transport::failures::{Outage, explain};
-use crate::server::node::transport::frame::{KEPT_BUFFER_BYTES, put_frame, put_position};
-use crate::server::node::transport::gossip::Outbox;
 use crate::server::node::transport::handshake::{
-    ENTRIES_SINCE, GOSSIP_SINCE, HANDSHAKE_TIMEOUT, Hello, POSITION_FRAMES_SINCE, VERDICT_HEADER_BYTES,
-    Verdict, check_level,
+    ENTRIES_SINCE, HANDSHAKE_TIMEOUT, Hello, VERDICT_HEADER_BYTES, Verdict, check_level,
 };
 use crate::server::node::transport::links::{Link, Links, send};
-use crate::server::node::transport::peers::{Lane, Outgoing};
+use crate::server::node::transport::peers::Lane;
 use crate::server::node::transport::rpc::{self, Inquiry};
 use crate::server::tls::{self, Stream};
 
 /// The pause after all addresses of a peer failed. It doubles each time, up to the maximum.
-const BACKOFF_MIN: Duration = Duration::from_millis(20);
-const BACKOFF_MAX: Duration = Duration::from_millis(500);
+pub(super) const BACKOFF_MIN: Duration = Duration::from_millis(20);
+pub(super) const BACKOFF_MAX: Duration = Duration::from_millis(500);
 
-/// The pause before a peer without gossip is asked again. It may have been upgraded.
-const OLD_PEER_PAUSE: Duration = Duration::from_secs(2);
+/// A way to the peer at an address.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Route {
+    /// A dial, over QUIC if both members have it.
+    Dial(Address),
+    /// A dial over TCP.
+    Tcp(Address),
+    /// A [call back](super::call_back). The address only names the host of the peer's certificate.
+    CallBack(Address),
+}
 
-/// A batch of packets is written in parts of about this size, so that the buffer does not hold a copy of all of it.
-const WRITE_BYTES: usize = 1 << 20;
+impl Route {
+    pub(super) fn address(&self) -> &Address {
+        let (Route::Dial(address) | Route::Tcp(address) | Route::CallBack(address)) = self;
+        address
+    }
+
+    /// A dial over TCP in the place of one that prefers QUIC, and the reverse.
+    pub(super) fn on_other_carrier(self) -> Route {
+        match self {
+            Route::Dial(address) => Route::Tcp(address),
+            Route::Tcp(address) | Route::CallBack(address) => Route::Dial(address),
+        }
+    }
+}
+
+/// A connection that its peer has accepted.
+pub(super) struct PeerLink {
+    pub(super) link: Link,
+    /// The protocol version.
+    pub(super) version: u16,
+    pub(super) route: Route,
+    /// What was known of the peer before the dial.
+    pub(super) seen: Sighting,
+}
 
 /// What the outgoing connections of a member share.
 pub(super) struct Dialer {
     pub(super) links: Links,
+    /// Gives the peer port a connection that this member has opened for a peer.
+    pub(super) call_backs: mpsc::Sender<Stream>,
     pub(super) client: Client,
     pub(super) cluster: u64,
     pub(super) incarnation: Incarnation,
     /// The position of this member's log when it started.
     pub(super) position: LogPosition,
     pub(super) admission: Sender<Command>,
+    /// When the probes of the start had ended without a refusal.
+    pub(super) admitted_at: OnceLock<Instant>,
     /// Once the start is withdrawn, no peer may record it again.
     pub(super) is_withdrawn: AtomicBool,
     pub(super) addresses: Addresses,
+    pub(super) contacts: Arc<Contacts>,
     pub(super) advertised: String,
     pub(super) leader_position: Watch<LogPosition, ()>,
     pub(super) process: Process,
@@ -115,7 +147,7 @@ impl Dialer {
     }
 
     /// The error with which a peer's verdict stops this member, if it does.
-    async fn fatal(&self, peer: NodeId, verdict: Verdict) -> Option<ServerError> {
+    pub(super) async fn fatal(&self, peer: NodeId, verdict: Verdict) -> Option<ServerError> {
         let (error, is_proven) = match verdict {
             Verdict::Refused { reason, is_proven } => (ServerError::Refused { peer, reason }, is_proven),
             Verdict::Removed { is_proven } => (ServerError::RemovedAtPeer(peer), is_proven),
@@ -129,12 +161,20 @@ impl Dialer {
     /// Opens a connection to a peer. Every lane begins here.
     pub(super) async fn handshake(
         &self,
-        address: &Address,
+        route: &Route,
         to: NodeId,
         lane: Lane,
     ) -> io::Result<(Link, Verdict)> {
         let handshake = async {
-            let mut link = self.links.open(address.as_str(), lane.priority()).await?;
+            let links = &self.links;
+            let mut link = match route {
+                Route::Dial(address) => links.open(address.as_str(), lane.priority()).await?,
+                Route::Tcp(address) => links.open_tcp(address.as_str()).await?,
+                Route::CallBack(address) => {
+                    let stream = self.contacts.of(to).ask_for_call_back().await?;
+                    links.open_on(address.as_str(), stream).await?
+                }
+            };
             let hello = self.hello(to, lane).await?;
             send(&mut link.stream, &hello.to_bytes()).await?;
             let verdict = read_verdict(&mut link.stream).await?;
@@ -150,15 +190,15 @@ impl Dialer {
     }
 
     /// Opens a connection for the packets of a lane.
-    async fn open_lane(&self, address: &Address, to: NodeId, lane: Lane) -> io::Result<(Link, Verdict)> {
-        let opened = self.handshake(address, to, lane).await?;
+    async fn open_lane(&self, route: &Route, to: NodeId, lane: Lane) -> io::Result<(Link, Verdict)> {
+        let opened = self.handshake(route, to, lane).await?;
         // An earlier release would take this connection for the control lane, and stop following the acknowledgements
         // on the true one. It accepts any packet on any number of bulk lanes.
         if lane == Lane::Entries
             && matches!(opened, (_, Verdict::Accepted(version)) if version < ENTRIES_SINCE)
         {
             drop(opened);
-            return self.handshake(address, to, Lane::Bulk).await;
+            return self.handshake(route, to, Lane::Bulk).await;
         }
         Ok(opened)
     }
@@ -188,7 +228,8 @@ impl Dialer {
     async fn probe(self: Arc<Self>, peer: NodeId, bootstraps: bool) -> Option<ServerError> {
         let mut unproven_refusal = None;
         for address in self.addresses.of(peer) {
-            let Ok((_, verdict)) = self.handshake(&address, peer, Lane::Control).await else { continue };
+            let route = Route::Dial(address.clone());
+            let Ok((_, verdict)) = self.handshake(&route, peer, Lane::Control).await else { continue };
             match verdict {
                 Verdict::OtherCluster if bootstraps => {
                     return Some(ServerError::ClusterExists(address.to_string()));
@@ -206,7 +247,7 @@ impl Dialer {
     pub(super) async fn introduce(self: Arc<Self>, to: NodeId) {
         let introduce = async {
             // On the control lane this connection would replace the one whose acknowledgements the peer follows.
-            if let Some((mut link, _)) = self.reconnect(to, Lane::Bulk, &mut None).await {
+            if let Some(PeerLink { mut link, .. }) = self.reconnect(to, Lane::Bulk, None).await {
                 drop(self.send_address(&mut link.stream).await);
             }
         };
@@ -238,50 +279,47 @@ impl Dialer {
         while calls.join_next().await.is_some() {}
     }
 
-    /// Sends a queue's packets, reconnecting as needed, until the queue closes or the peer is removed.
-    pub(super) async fn send_all(self: Arc<Self>, Outgoing { to, lane, mut packets }: Outgoing) {
-        let send = async {
-            let mut last_address = None;
-            let mut was_connected = false;
-            while let Some((link, version)) = self.reconnect(to, lane, &mut last_address).await {
-                if std::mem::replace(&mut was_connected, true) && lane != Lane::Bulk {
-                    self.client.notify(Input::Reconnected(to));
-                }
-                if self.stream_packets(link, version, to, lane, &mut packets).await.is_ok() {
-                    return;
-                }
-            }
-        };
-        tokio::select! {
-            // The packets that tell a member of its removal go out first.
-            biased;
-            () = send => {}
-            () = wait_for_removal(&self.addresses.roster, to) => {}
-        }
+    /// The addresses of a peer. This member may have taken over an old one.
+    pub(super) fn addresses_of_other(&self, peer: NodeId) -> Vec<Address> {
+        let mut addresses = self.addresses.of(peer);
+        addresses.retain(|candidate| *candidate != Address::of(&self.advertised));
+        addresses
     }
 
-    /// Tries a peer's addresses until it accepts, the last good one first. Returns the connection and the protocol
-    /// version, or nothing if this member must stop.
-    async fn reconnect(
+    /// The routes for a connection that is needed now. A call back comes first while the control lane needs one.
+    pub(super) fn routes(&self, peer: NodeId) -> Vec<Route> {
+        let call_back_address = self.contacts.of(peer).call_back_address().map(Route::CallBack);
+        call_back_address.into_iter().chain(self.addresses.of(peer).into_iter().map(Route::Dial)).collect()
+    }
+
+    /// Dials a peer's addresses until it accepts, the last good one first. Returns nothing if this member must stop.
+    pub(super) async fn reconnect(
         &self,
         to: NodeId,
         lane: Lane,
-        last_address: &mut Option<Address>,
-    ) -> Option<(Link, u16)> {
+        last_route: Option<Route>,
+    ) -> Option<PeerLink> {
+        let contact = self.contacts.of(to);
         let mut backoff = BACKOFF_MIN;
         let mut outage = Outage::begin();
         let mut found_other_cluster = false;
-        let mut addresses: Vec<Address> = last_address.take().into_iter().collect();
+        let mut routes = Vec::from_iter(last_route);
         while !self.is_withdrawn.load(Ordering::SeqCst) {
+            let seen = contact.seen();
             let mut refusal = None;
-            let tries_all = addresses.is_empty();
+            let tries_all = routes.is_empty();
             if tries_all {
-                addresses = self.addresses.of(to);
-                // This member may have taken over the peer's old address.
-                addresses.retain(|candidate| *candidate != Address::of(&self.advertised));
+                routes = self.addresses_of_other(to).into_iter().map(Route::Dial).collect();
             }
-            for address in addresses.drain(..) {
-                let warning = match self.open_lane(&address, to, lane).await {
+            for route in routes.drain(..) {
+                let address = route.address().clone();
+                let seen = contact.seen();
+                let opened = tokio::select! {
+                    opened = self.open_lane(&route, to, lane) => opened,
+                    // The dial may hang at the address of the peer's previous run.
+                    () = contact.restarted(seen) => Err(io::ErrorKind::TimedOut.into()),
+                };
+                let warning = match opened {
                     Ok((link, Verdict::Accepted(version))) => {
                         if found_other_cluster {
                             self.process.report(Event::OtherCluster(to, false));
@@ -291,8 +329,7 @@ impl Dialer {
                         }
                         drop(self.admission.push(Command::HearAcceptance(to)));
                         self.process.metrics.note_connection(to, |history| history.is_up = true);
-                        *last_address = Some(address);
-                        return Some((link, version));
+                        return Some(PeerLink { link, version, route, seen });
                     }
                     Ok((_, Verdict::Unavailable(reason))) => Some(reason),
                     Ok((_, Verdict::OtherCluster)) => {
@@ -332,113 +369,18 @@ impl Dialer {
                 self.process.report(Event::Stop(error));
                 return None;
             }
-            sleep(backoff).await;
+            _ = timeout(backoff, contact.returned(seen)).await;
             backoff = BACKOFF_MAX.min(backoff * 2);
         }
         None
     }
 
-    /// Sends a peer's gossip until its queue closes. This lane connects only when it has a message, and leaves warnings
-    /// and refusals to the other lanes. A peer that has moved may be at one of the `seeds`.
-    pub(super) async fn send_gossip(self: Arc<Self>, mut outbox: Outbox, seeds: Vec<Address>) {
-        while let Some(first) = outbox.messages.recv().await {
-            let mut addresses = self.addresses.of(outbox.to);
-            addresses
-                .extend(seeds.iter().filter(|seed| !addresses.contains(seed)).cloned().collect::<Vec<_>>());
-            addresses.retain(|candidate| *candidate != Address::of(&self.advertised));
-            let mut accepted = None;
-            for address in addresses {
-                if let Ok((link, Verdict::Accepted(version))) =
-                    self.handshake(&address, outbox.to, Lane::Gossip).await
-                {
-                    accepted = Some((link, version));
-                    break;
-                }
-            }
-            let is_old = accepted.as_ref().is_some_and(|(_, version)| *version < GOSSIP_SINCE);
-            outbox.is_old.store(is_old, Ordering::Relaxed);
-            match accepted {
-                Some(_) if is_old => {
-                    drop(accepted);
-                    sleep(OLD_PEER_PAUSE).await;
-                }
-                Some((link, _)) => drop(self.stream_gossip(link, first, &mut outbox).await),
-                None => {}
-            }
-            // What has waited for a failed connection is out of date.
-            while outbox.messages.try_recv().is_ok() {}
-        }
-    }
-
-    async fn stream_gossip(&self, mut link: Link, first: Vec<u8>, outbox: &mut Outbox) -> io::Result<()> {
-        self.send_address(&mut link.stream).await?;
-        let mut next = Some(first);
-        while let Some(message) = next {
-            let mut bytes = Vec::new();
-            put_frame(&mut bytes, |bytes| bytes.extend(message));
-            send(&mut link.stream, &bytes).await?;
-            self.process.metrics.gossip_sent_bytes.add(bytes.len() as u64);
-            next = tokio::select! {
-                () = link.ended() => None,
-                message = outbox.messages.recv() => message,
-            };
-        }
-        Ok(())
-    }
-
     /// Completes a handshake. The peer then records this incarnation.
-    async fn send_address(&self, stream: &mut Stream) -> io::Result<()> {
+    pub(super) async fn send_address(&self, stream: &mut Stream) -> io::Result<()> {
         if self.is_withdrawn.load(Ordering::SeqCst) {
             return Err(io::ErrorKind::ConnectionAborted.into());
         }
         let advertised = &self.advertised.as_bytes()[..self.advertised.len().min(usize::from(u16::MAX))];
         send(stream, &[&(advertised.len() as u16).to_le_bytes(), advertised].concat()).await
-    }
-
-    /// Sends this member's address and then packets, until the queue closes.
-    ///
-    /// # Errors
-    /// The connection ended.
-    async fn stream_packets(
-        &self,
-        mut link: Link,
-        version: u16,
-        to: NodeId,
-        lane: Lane,
-        packets: &mut Receiver<Packet>,
-    ) -> io::Result<()> {
-        self.send_address(&mut link.stream).await?;
-        let traffic = self.process.metrics.traffic_with(to);
-        let mut batch = Vec::new();
-        let mut bytes = Vec::new();
-        let mut sent_position = LogPosition::default();
-        loop {
-            tokio::select! {
-                biased;
-                () = link.ended() => return Err(io::ErrorKind::ConnectionAborted.into()),
-                taken = packets.take(&mut batch) => if taken.is_err() { return Ok(()) },
-            }
-            let position = self.leader_position.latest().version;
-            if position > sent_position && lane == Lane::Control && version >= POSITION_FRAMES_SINCE {
-                sent_position = position;
-                put_frame(&mut bytes, |bytes| put_position(position, bytes));
-            }
-            // A chunk is sent when the previous one has arrived. Earlier chunks in a batch are repetitions.
-            let is_chunk = |packet: &Packet| lane == Lane::Bulk && matches!(packet, Packet::Raft { .. });
-            let last_chunk = batch.iter().rposition(is_chunk);
-            let count = batch.len();
-            for (at, packet) in batch.drain(..).enumerate() {
-                if !is_chunk(&packet) || Some(at) == last_chunk {
-                    put_frame(&mut bytes, |bytes| packet.encode(bytes));
-                }
-                if bytes.len() >= WRITE_BYTES || at + 1 == count {
-                    send(&mut link.stream, &bytes).await?;
-                    traffic.sent_bytes.add(bytes.len() as u64);
-                    bytes.clear();
-                    // One large reply must not keep its memory for as long as the connection lasts.
-                    bytes.shrink_to(KEPT_BUFFER_BYTES);
-                }
-            }
-        }
     }
 }

@@ -1,20 +1,27 @@
 //! The network transport, over TCP or QUIC.
 //!
-//! Each member dials every peer once per lane, and sends on those connections. Nothing comes back
-//! but the reply to the handshake. A request has a connection of its own, with the same handshake. [`Links`] decides what
-//! carries a connection, and whether it is encrypted.
+//! Each member dials every peer once per lane, and sends on those connections. Only the reply to the handshake and
+//! [receipts](super::receipts) come back. A member whose dials fail asks the peer to open the connection. A request has a
+//! connection of its own, with the same handshake. [`Links`] decides what carries a connection, and whether it is
+//! encrypted.
 
 mod accept;
+mod call_back;
+mod contacts;
 mod dial;
 mod gate;
+mod monitor;
 mod port;
 mod proven;
+mod send;
+mod sentinel;
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 
 use self::accept::Acceptor;
 use self::dial::Dialer;
@@ -27,7 +34,7 @@ use super::addresses::{Addresses, Advertised};
 use super::gossip::{self, Gossip};
 use super::handshake::HANDSHAKE_TIMEOUT;
 use super::links::Links;
-use super::peers::Outgoing;
+use super::peers::{Lane, Outgoing};
 use super::{Context, FetchCall, ForwardedChange, GroupQueues, Transport, for_each, requests};
 use crate::core::host::address::Address;
 use crate::core::host::admission::{Identity, LogPosition};
@@ -82,13 +89,16 @@ impl Transport for Tcp {
         let gate = Gate { own, client: client.clone(), admission: admission.clone(), first: first.clone() };
         let dialer = Arc::new(Dialer {
             links: self.port.links.clone(),
+            call_backs: self.port.call_backs.clone(),
             client,
             cluster: own.cluster,
             incarnation,
             position,
             admission,
+            admitted_at: OnceLock::new(),
             is_withdrawn: false.into(),
             addresses,
+            contacts: Arc::default(),
             advertised: member.advertised,
             leader_position,
             process,
@@ -100,8 +110,9 @@ impl Transport for Tcp {
         // Members that start together probe each other, so each must answer first.
         let metrics = Arc::clone(&dialer.process.metrics);
         let port = self.port.clone();
-        let acceptor =
-            Acceptor { gate, peer_levels, incoming, gossip, port, metrics, reporter: OnceLock::new() };
+        let contacts = Arc::clone(&dialer.contacts);
+        let reporter = OnceLock::new();
+        let acceptor = Acceptor { gate, peer_levels, incoming, gossip, port, contacts, metrics, reporter };
         spawn_for(&dialer.client, acceptor.run(self.port.register(own.cluster), publish_advertised));
         seek_admission(&dialer, connect_timeout, bootstraps).await?;
 
@@ -109,7 +120,7 @@ impl Transport for Tcp {
             spawn_gossip(&dialer, self.port.seeds, publish_gossiped, heard);
         }
         tokio::spawn(withdraw_on_request(Arc::clone(&dialer), member.withdrawals));
-        tokio::spawn(send_to_peers(Arc::clone(&dialer), outgoing));
+        tokio::spawn(send_to_peers(Arc::clone(&dialer), self.port.dialers, outgoing));
         tokio::spawn(fetch_all(Arc::clone(&dialer), own, fetches));
         tokio::spawn(forward_changes(dialer, changes, connect_timeout));
         Ok(())
@@ -131,6 +142,7 @@ async fn seek_admission(
     }
     // No peer may record a new directory before it is confirmed, because the next start would replace it.
     ask(&dialer.admission, Command::Confirm).await.ok_or(ServerError::WorkerEnded)?;
+    dialer.admitted_at.get_or_init(Instant::now);
     for peer in dialer.addresses.initial.keys() {
         spawn_for(&dialer.client, Arc::clone(dialer).introduce(*peer));
     }
@@ -165,8 +177,15 @@ async fn withdraw_on_request(dialer: Arc<Dialer>, mut requests: Receiver<Respond
 }
 
 /// Spawns a sender for each peer and lane that the group begins to use.
-async fn send_to_peers(dialer: Arc<Dialer>, queues: Receiver<Outgoing>) {
-    for_each(queues, |queue| spawn_for(&dialer.client, Arc::clone(&dialer).send_all(queue))).await;
+async fn send_to_peers(dialer: Arc<Dialer>, groups: Dialers, queues: Receiver<Outgoing>) {
+    for_each(queues, |queue| {
+        // The first group watches the peer's process for all groups.
+        if queue.lane == Lane::Control && dialer.first.is_none() {
+            spawn_for(&dialer.client, Arc::clone(&dialer).keep_sentinel(queue.to, groups.clone()));
+        }
+        spawn_for(&dialer.client, Arc::clone(&dialer).send_all(queue));
+    })
+    .await;
 }
 
 /// Carries each configuration change to the leader, in a task of its own.

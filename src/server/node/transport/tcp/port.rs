@@ -20,6 +20,7 @@ use crate::server::node::transport::opening::{HANDSHAKES_MAX, Opening, read_open
 use crate::server::node::transport::requests::Request;
 use crate::server::node::transport::rpc::Inquiry;
 use crate::server::node::transport::token::Tokens;
+use crate::server::tls::Stream;
 
 /// A connection for a group.
 pub(super) enum Visit {
@@ -37,6 +38,8 @@ pub(crate) struct PeerPort {
     pub(super) links: Links,
     /// In a sharded cluster, takes the connections that carry routed requests.
     pub(super) calls: Option<mpsc::Sender<Admitted>>,
+    /// Takes the connections that this process has opened for peers whose dials fail.
+    pub(super) call_backs: mpsc::Sender<Stream>,
     /// Addresses at which some members may be, for gossip to try last.
     pub(super) seeds: Vec<Address>,
     pub(super) tokens: Tokens,
@@ -50,7 +53,7 @@ pub(crate) struct PeerPort {
 
 struct Groups {
     /// Waits for the first group, which is the meta group or the only one.
-    listener: Option<TcpListener>,
+    listener: Option<(TcpListener, mpsc::Receiver<Stream>)>,
     inboxes: BTreeMap<u64, Inbox>,
 }
 
@@ -60,11 +63,13 @@ impl PeerPort {
         links: Links,
         calls: Option<mpsc::Sender<Admitted>>,
     ) -> PeerPort {
-        let groups = Groups { listener: Some(listener), inboxes: BTreeMap::new() };
+        let (call_backs, opened) = mpsc::channel(HANDSHAKES_MAX);
+        let groups = Groups { listener: Some((listener, opened)), inboxes: BTreeMap::new() };
         PeerPort {
             links,
             remover: Remover::new(calls.is_some()),
             calls,
+            call_backs,
             seeds: Vec::new(),
             tokens: Tokens::default(),
             first_addresses: Arc::default(),
@@ -94,16 +99,19 @@ impl PeerPort {
         let mut groups = self.groups.lock().expect("no holder panics");
         groups.inboxes.retain(|_, inbox| !inbox.is_closed());
         groups.inboxes.insert(cluster, inbox);
-        if let Some(listener) = groups.listener.take() {
-            tokio::spawn(self.clone().run(listener, cluster));
+        if let Some((listener, call_backs)) = groups.listener.take() {
+            tokio::spawn(self.clone().run(listener, call_backs, cluster));
         }
         connections
     }
 
-    async fn run(self, listener: TcpListener, first: u64) {
+    async fn run(self, listener: TcpListener, mut call_backs: mpsc::Receiver<Stream>, first: u64) {
         let mut openings = JoinSet::new();
         loop {
-            let arrival = self.links.arrival(&listener).await;
+            let arrival = tokio::select! {
+                arrival = self.links.arrival(&listener) => arrival,
+                Some(stream) = call_backs.recv() => Arrival::CallBack(stream),
+            };
             while openings.try_join_next().is_some() {}
             if openings.len() < HANDSHAKES_MAX {
                 openings.spawn(timeout(HANDSHAKE_TIMEOUT, self.clone().dispatch(arrival, first)));

@@ -8,8 +8,7 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::dial::Dialer;
-use crate::core::host::address::Address;
+use super::dial::{Dialer, Route};
 use crate::core::host::admission::Identity;
 use crate::core::raft::NodeId;
 use crate::server::node::transport::handshake::{REQUESTS_SINCE, Verdict};
@@ -24,11 +23,11 @@ use crate::server::tls::Stream;
 pub(crate) struct Proven(Stream);
 
 impl Proven {
-    /// Connects to a peer at the first of its addresses that accepts. All are tried at once, because a stale address
+    /// Connects to a peer on the first of its routes that it accepts. All are tried at once, because a stale address
     /// may stay silent for longer than the caller waits.
     pub(super) async fn connect(dialer: &Arc<Dialer>, peer: NodeId, wait: Duration) -> Option<Proven> {
-        let attempt = |address| timeout(wait, Proven::connect_at(Arc::clone(dialer), peer, address));
-        let mut attempts: JoinSet<_> = dialer.addresses.of(peer).into_iter().map(attempt).collect();
+        let attempt = |route| timeout(wait, Proven::connect_at(Arc::clone(dialer), peer, route));
+        let mut attempts: JoinSet<_> = dialer.routes(peer).into_iter().map(attempt).collect();
         while let Some(attempt) = attempts.join_next().await {
             if let Ok(Ok(Some(proven))) = attempt {
                 return Some(proven);
@@ -38,8 +37,8 @@ impl Proven {
     }
 
     /// Leaves warnings and refusals to the lanes for packets.
-    async fn connect_at(dialer: Arc<Dialer>, peer: NodeId, address: Address) -> Option<Proven> {
-        let (link, verdict) = dialer.handshake(&address, peer, Lane::Request).await.ok()?;
+    async fn connect_at(dialer: Arc<Dialer>, peer: NodeId, route: Route) -> Option<Proven> {
+        let (link, verdict) = dialer.handshake(&route, peer, Lane::Request).await.ok()?;
         let Verdict::Accepted(version) = verdict else { return None };
         if version >= REQUESTS_SINCE {
             return Some(Proven(link.stream));
@@ -47,7 +46,7 @@ impl Proven {
         // An earlier release takes the handshake for a probe, and a request only on a connection of its own. It has
         // just shown that it is at this address.
         drop(link);
-        dialer.links.connect(address.as_str()).await.ok().map(Proven)
+        dialer.links.connect(route.address().as_str()).await.ok().map(Proven)
     }
 
     /// Sends a request, and returns the connection for what follows.
@@ -76,6 +75,10 @@ impl Dialers {
         let mut dialers = self.by_cluster();
         dialers.retain(|_, dialer| dialer.strong_count() > 0);
         dialers.insert(dialer.cluster, Arc::downgrade(dialer));
+    }
+
+    pub(super) fn all(&self) -> Vec<Arc<Dialer>> {
+        self.by_cluster().values().filter_map(Weak::upgrade).collect()
     }
 
     /// Connects to a member of one of these groups, if it accepts within `wait`.
