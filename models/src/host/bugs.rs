@@ -307,6 +307,30 @@ bugs! {
     SmallestMemberIgnored "smallest-member-ignored"
         "A leader goes by its own limits, as in release 0.1.2."
         in None, breaks [FitsSmallestMember]
+    StalledConnectionKept "stalled-connection-kept"
+        "Only the kernel ends a connection, as in release 0.1.3."
+        in None, breaks [CommitsWithMajority]
+    NoCallBack "no-call-back"
+        "A member sends only on connections that it has dialled, as in release 0.1.3."
+        in None, breaks [CommitsWithMajority]
+    BlockedLeaderStays "blocked-leader-stays"
+        "A leader stays although only its heartbeats get through, as in release 0.1.3."
+        in None, breaks [CommitsWithMajority]
+    BlockedForwardsUnreported "blocked-forwards-unreported"
+        "A leader stays although no large write of its followers reaches it, as in release 0.1.3."
+        in None, breaks [CommitsWithMajority]
+    LagUnbounded "lag-unbounded"
+        "The slower follower falls behind without limit, as in release 0.1.3."
+        in None, breaks [LagIsBounded]
+    CatchUpStarvesQuorum "catch-up-starves-quorum"
+        "A catch-up takes the link from the only follower that can commit, as in release 0.1.3."
+        in None, breaks [LagIsBounded]
+    CrashTakesTimeout "crash-takes-timeout"
+        "Followers wait for the election timeout after a crash, as in release 0.1.3."
+        in None, breaks [FailoverIsPrompt]
+    EarlyPreVoteLost "early-pre-vote-lost"
+        "A pre-vote that arrives before its receiver has noticed the crash is not repeated soon."
+        in None, breaks [FailoverIsPrompt]
 }
 
 impl HostBug {

@@ -4,7 +4,7 @@ use core::fmt;
 use core::time::Duration;
 
 use super::{Call, Release, Worker};
-use crate::core::host::Ticket;
+use crate::core::host::{Delivery, Ticket};
 use crate::core::raft::NodeId;
 use crate::sim::cluster::links::Link;
 
@@ -98,6 +98,12 @@ pub enum Action {
     Destroy(NodeId),
     /// A member on disk gets its latest base again, as it does at the end of a rewrite.
     RenewBase(NodeId),
+    /// Lose the message at this position of a link.
+    Lose(Link, usize),
+    /// Tell the first member that the process of the second has ended. It need not be true.
+    Gone(NodeId, NodeId),
+    /// Tell the first member how its entries get through to the second. It need not be true.
+    Delivery(NodeId, NodeId, Delivery),
 }
 
 impl Action {
@@ -108,6 +114,7 @@ impl Action {
             self,
             Deliver(_, 1..)
                 | Drop(_)
+                | Lose(..)
                 | Duplicate(_)
                 | Cut(_, true)
                 | DiskFull(_, true)
@@ -126,6 +133,9 @@ impl fmt::Display for Action {
             Action::DeliverAll((from, to)) => write!(f, "deliver all of {from} -> {to} in one turn"),
             Action::Drop((from, to)) => write!(f, "drop {from} -> {to}"),
             Action::Reconnect(at, peer) => write!(f, "reconnect {at} with {peer}"),
+            Action::Lose((from, to), ahead) => write!(f, "drop {from} -> {to}, behind {ahead}"),
+            Action::Gone(at, peer) => write!(f, "{at} takes {peer} for crashed"),
+            Action::Delivery(at, peer, delivery) => write!(f, "the delivery {at} -> {peer} is {delivery:?}"),
             Action::Duplicate((from, to)) => write!(f, "duplicate {from} -> {to}"),
             Action::Cut((from, to), true) => write!(f, "cut {from} -> {to}"),
             Action::Cut((from, to), false) => write!(f, "restore {from} -> {to}"),

@@ -134,4 +134,8 @@ situations! {
     OverPrefixQuota "writes_over_prefix_quota" "The quota of a prefix refused a write."
     QuotaDrill "quota_drills" "A drill reached a quota, or the limit on the history."
     TimerDrill "timer_drills" "A drill measured the delay of a timer or a retry."
+    PathDrill "path_drills" "A drill made connections swallow bytes, dials fail one way, or paths lose large packets."
+    LagDrill "lag_drills" "A drill made one voter fall behind under large writes."
+    FailoverDrill "failover_drills" "A drill told followers that their leader's process had ended."
+    SteppedDown "blocked_leaders" "A leader stepped down because its entries reached no quorum."
 }

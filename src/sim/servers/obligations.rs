@@ -37,8 +37,11 @@ impl<E, H: Rules, M: state_machine::Rules> Process<E, H, M> {
             _ => None,
         };
         let is_tick = matches!(input, Input::Tick);
-        let is_empty =
-            is_tick || (matches!(input, Input::Stuck([false, false, false])) && self.alerts.is_empty());
+        // The samples are also the clock that measures a slow voter and a blocked link.
+        let is_idle_sample = matches!(input, Input::Stuck([false, false, false]))
+            && self.alerts.is_empty()
+            && !self.host.awaits_sample();
+        let is_empty = is_tick || is_idle_sample;
         let is_early = is_empty && self.host.deadline().is_none_or(|deadline| self.clock < deadline);
         Cause { is_tick, is_early, offer }
     }

@@ -119,6 +119,15 @@ pub enum Property {
     /// Once faults stop, the cluster converges, and requests succeed at every member. The level rises if all members are
     /// upgraded, leases expire, watches catch up, compacted history is swept, and a lost member is replaced.
     Progress,
+    /// Writes commit whenever a majority can exchange entries, even if its connections must be replaced, can be opened
+    /// in only one direction, or do not include the leader.
+    CommitsWithMajority,
+    /// A read at a slow voter waits for a bounded number of bytes, and so does a renewal once the quorum needs that voter.
+    /// No single voter, and no catch-up, stops large writes.
+    LagIsBounded,
+    /// A leader whose process has ended is replaced well within an election timeout, and the requests that waited for it
+    /// are answered. A false alarm at a minority causes no election.
+    FailoverIsPrompt,
 }
 
 impl Property {
@@ -177,6 +186,9 @@ impl Property {
             Property::QuotaHolds => "quota_holds",
             Property::CountsMatch => "counts_match",
             Property::Progress => "progress",
+            Property::CommitsWithMajority => "commits_with_majority",
+            Property::LagIsBounded => "lag_is_bounded",
+            Property::FailoverIsPrompt => "failover_is_prompt",
         }
     }
 

@@ -141,6 +141,38 @@ impl Rules for Injected {
         !is(HostBug::SmallestMemberIgnored) && Shipped::heeds_smallest_member()
     }
 
+    fn ends_stalled_connection() -> bool {
+        !is(HostBug::StalledConnectionKept) && Shipped::ends_stalled_connection()
+    }
+
+    fn asks_for_call_back() -> bool {
+        !is(HostBug::NoCallBack) && Shipped::asks_for_call_back()
+    }
+
+    fn blocked_leader_steps_down() -> bool {
+        !is(HostBug::BlockedLeaderStays) && Shipped::blocked_leader_steps_down()
+    }
+
+    fn complains_of_blocked_forwards() -> bool {
+        !is(HostBug::BlockedForwardsUnreported) && Shipped::complains_of_blocked_forwards()
+    }
+
+    fn bounds_lag() -> bool {
+        !is(HostBug::LagUnbounded) && Shipped::bounds_lag()
+    }
+
+    fn catch_up_yields() -> bool {
+        !is(HostBug::CatchUpStarvesQuorum) && Shipped::catch_up_yields()
+    }
+
+    fn fails_over_at_once() -> bool {
+        !is(HostBug::CrashTakesTimeout) && Shipped::fails_over_at_once()
+    }
+
+    fn repeats_pre_vote_soon() -> bool {
+        !is(HostBug::EarlyPreVoteLost) && Shipped::repeats_pre_vote_soon()
+    }
+
     fn is_reachable(was_heard: bool) -> bool {
         is(HostBug::DeadMemberCounted)
             || is(HostBug::LaggingSparePromoted)

@@ -1,8 +1,10 @@
 //! The scenarios in which a follower may have only one forward in flight.
 
+use std::time::Duration;
+
 use dkv::raft::Refusal;
 use dkv::replica::Failure;
-use dkv::sim::servers::Action::{Abandon, Call, Cut, Elapse, Reconnect};
+use dkv::sim::servers::Action::{Abandon, Call, Cut, Elapse, Gone, Reconnect};
 use dkv::sim::servers::Call::{Transfer, Write};
 use dkv::sim::servers::Release;
 
@@ -59,5 +61,21 @@ pub(super) const RECONNECTION: Scenario = Scenario {
     prelude: &[Cut((B, A), true), Call(B, 1, Write), Cut((B, A), false)],
     sequences: &[&[Now(Call(B, 2, Write))], &[Now(Reconnect(B, A)), Now(Reconnect(B, A))]],
     must_succeed: &[1, 2],
+    ..DEFAULT
+};
+
+pub(super) const FALSE_ALARM: Scenario = Scenario {
+    name: "host-false-alarm",
+    pinned: (415, 604),
+    reason: "both followers take their living leader for crashed, while one forwards a write to it",
+    members: 3,
+    forwards_max: Some(1),
+    sequences: &[
+        &[Now(Call(B, 1, Write))],
+        &[Now(Gone(B, A)), Now(Elapse(B, Duration::ZERO))],
+        &[Now(Gone(C, A))],
+    ],
+    is_in_order: true,
+    witness: ("successor_and_success", |state| state.cluster.leader() == Some(B) && state.has_succeeded(1)),
     ..DEFAULT
 };

@@ -139,7 +139,7 @@ const DEFAULT: Scenario = Scenario {
 };
 
 /// All scenarios.
-pub static SCENARIOS: [Scenario; 58] = [
+pub static SCENARIOS: [Scenario; 59] = [
     Scenario {
         name: "host-restart",
         pinned: (17_231, 34_647),
@@ -419,6 +419,7 @@ pub static SCENARIOS: [Scenario; 58] = [
     forwards::TIMEOUT,
     forwards::NEW_LEADER,
     forwards::RECONNECTION,
+    forwards::FALSE_ALARM,
     leases::RENEWAL,
     leases::PAUSE,
     leases::OLD_LEADER,

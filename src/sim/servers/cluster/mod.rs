@@ -274,7 +274,14 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
                 };
                 self.links.entry(link).or_default().push_back(copy);
             }
-            Action::Reconnect(at, _) if self.process(at).is_none() => return Ok(false),
+            Action::Lose(link, position) => return Ok(self.take(link, position).is_some()),
+            Action::Reconnect(at, _) | Action::Gone(at, _) | Action::Delivery(at, ..)
+                if self.process(at).is_none() =>
+            {
+                return Ok(false);
+            }
+            Action::Gone(at, peer) => self.step(at, Input::Gone(peer))?,
+            Action::Delivery(at, peer, delivery) => self.step(at, Input::Delivery(peer, delivery))?,
             Action::Reconnect(at, peer) => self.step(at, Input::Reconnected(peer))?,
             Action::Cut(link, true) => {
                 self.links.remove(&link);
@@ -448,6 +455,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
                     self.process_mut(id).expect("it runs").observer.successors = spares
                 }
                 Effect::CompactingEarly(_) => self.checker.seen.push(Situation::CompactedEarly),
+                Effect::SteppedDown => self.checker.seen.push(Situation::SteppedDown),
                 Effect::Dead(members) => self.check_reported_dead(id, members)?,
                 Effect::Repaired(repair) if repair.spare.is_some() => {
                     self.checker.seen.push(Situation::VoterReplaced)

@@ -2,7 +2,7 @@
 
 use alloc::vec::Vec;
 
-use super::paced::{ELECTION, LARGE_BYTES, Paced, SECOND, SMALL_BYTES};
+use super::paced::{ELECTION, LARGE_BYTES, Paced, REQUEST_TIMEOUT, SECOND, SMALL_BYTES};
 use super::{Drill, Result};
 use crate::core::apply::Flushable;
 use crate::core::host::{Rules, Ticket};
@@ -18,7 +18,7 @@ const FLIGHT_BYTES: u64 = 2 * (LARGE_BYTES + 100);
 const RETRY_TICKS: u64 = SECOND / 2;
 
 /// Clients that each keep one write open, and have enough of them to fill the links for ten seconds.
-struct Flood {
+pub(super) struct Flood {
     call: Call,
     /// Whether they give up on a slow write, and send it again.
     is_impatient: bool,
@@ -29,7 +29,7 @@ struct Flood {
 }
 
 /// A client that sends one request at a time. Each must succeed within the bound.
-struct Polite {
+pub(super) struct Polite {
     at: NodeId,
     call: Call,
     bound: u64,
@@ -37,27 +37,40 @@ struct Polite {
     open: Option<(Ticket, u64)>,
 }
 
+impl Polite {
+    pub(super) fn new(at: NodeId, call: Call, bound: u64) -> Polite {
+        Polite { at, call, bound, open: None }
+    }
+}
+
 impl<E: Flushable, H: Rules, M: state_machine::Rules> Paced<'_, E, H, M> {
+    /// Begins a flood of large writes with one patient client at each of these members.
+    pub(super) fn begin_bulk_writes(&mut self, members: &[NodeId]) -> Flood {
+        let call = Call::Fill(LARGE_BYTES);
+        let clients = members.iter().map(|at| (*at, self.drill.send(*at, call), self.now)).collect();
+        Flood { call, is_impatient: false, clients, bound: REQUEST_TIMEOUT }
+    }
+
     /// Makes the links thin, and begins a flood at these members.
     fn begin_flood(&mut self, members: &[NodeId], value_bytes: u64) -> Flood {
-        self.link_rate = *self.drill.random.pick(&[100, 200]);
+        self.network.rate = *self.drill.random.pick(&[100, 200]);
         let call = Call::Fill(value_bytes);
-        let count = 10 * SECOND * self.link_rate / value_bytes;
+        let count = 10 * SECOND * self.network.rate / value_bytes;
         let all = members.iter().cycle().take(count as usize);
         Flood {
             call,
             is_impatient: self.drill.random.chance(500) && value_bytes == LARGE_BYTES,
             clients: all.map(|at| (*at, self.drill.send(*at, call), self.now)).collect(),
             // A forwarded write also waits on its way to the leader.
-            bound: (members.len() as u64 + 1) * FLIGHT_BYTES / self.link_rate + 4,
+            bound: (members.len() as u64 + 1) * FLIGHT_BYTES / self.network.rate + 4,
         }
     }
 
     /// Lets the windows grow on faster links, and then gives them three seconds to adapt to the thin ones.
     fn slow_down_links(&mut self, flood: &mut Flood) {
-        let thin_rate = self.link_rate;
+        let thin_rate = self.network.rate;
         for (rate, seconds) in [(10 * thin_rate, 1), (thin_rate, 3)] {
-            self.link_rate = rate;
+            self.network.rate = rate;
             for _ in 0..seconds * SECOND {
                 self.continue_flood(flood);
                 self.tick();
@@ -65,7 +78,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Paced<'_, E, H, M> {
         }
     }
 
-    fn continue_flood(&mut self, flood: &mut Flood) {
+    pub(super) fn continue_flood(&mut self, flood: &mut Flood) {
         for (at, ticket, sent) in &mut flood.clients {
             let has_outcome = self.drill.outcomes.contains_key(ticket);
             if self.now < *sent + RETRY_TICKS || !(has_outcome || flood.is_impatient) {
@@ -79,7 +92,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Paced<'_, E, H, M> {
         }
     }
 
-    fn continue_client(&mut self, client: &mut Polite) -> Result {
+    pub(super) fn continue_client(&mut self, client: &mut Polite) -> Result {
         let Polite { at, call, bound, open } = *client;
         let Some((ticket, sent)) = open else {
             let ticket = match call {
@@ -116,12 +129,12 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
         }
         let mut calls = Vec::from([Call::Read, Call::Renew(lease)]);
         calls.extend((value_bytes == LARGE_BYTES).then_some(Call::Write));
-        let polite = |call| Polite { at: paced.drill.any_voter(), call, bound: flood.bound, open: None };
+        let polite = |call| Polite::new(paced.drill.any_voter(), call, flood.bound);
         let mut clients: Vec<Polite> = calls.into_iter().map(polite).collect();
         // A follower may lack committed entries, and the answers to small writes share the lane of a confirmation.
         // Without either, a read waits for nothing.
         if value_bytes == LARGE_BYTES {
-            clients.push(Polite { at: paced.drill.leader()?, call: Call::Read, bound: 2, open: None });
+            clients.push(Polite::new(paced.drill.leader()?, Call::Read, 2));
         }
         for _ in 0..6 * SECOND {
             clients.iter_mut().try_for_each(|client| paced.continue_client(client))?;
@@ -153,7 +166,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
         for ticket in flood.clients.iter().map(|(_, ticket, _)| *ticket).chain(late) {
             paced.drill.perform(Action::Abandon(at, ticket));
         }
-        paced.retry(at, flood.call, flood.bound + LARGE_BYTES / paced.link_rate)
+        paced.retry(at, flood.call, flood.bound + LARGE_BYTES / paced.network.rate)
     }
 
     /// A follower returns over a link on which one entry takes two seconds. The leader sends it only a few copies.
@@ -167,7 +180,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
         paced.holds_within(2 * ELECTION + 1, |_| false);
         paced.drill.isolate(id, false);
 
-        paced.link_rate = entry_bytes / (2 * SECOND);
+        paced.network.rate = entry_bytes / (2 * SECOND);
         let read = paced.drill.send(id, Call::Read);
         require!(paced.outcome(read)?.is_ok(), "{id} does not catch up");
         let bytes: u64 = paced.drill.cluster.queued((leader, id)).map(|(_, size_bytes)| size_bytes).sum();

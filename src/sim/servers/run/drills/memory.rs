@@ -33,7 +33,7 @@ pub(super) fn lift_limits(settings: &mut Settings) {
 
 impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
     /// The size of the commands after this entry in a member's log.
-    fn log_bytes(&self, id: NodeId, after: Index) -> Result<u64> {
+    pub(super) fn log_bytes(&self, id: NodeId, after: Index) -> Result<u64> {
         let entries = self.node(id)?.log().entries().filter(|entry| entry.id.index > after);
         Ok(entries.map(crate::core::host::payload_bytes).sum())
     }

@@ -15,13 +15,17 @@ macro_rules! require {
     };
 }
 
+mod connections;
 mod disks;
+mod failover;
 mod floods;
+mod lags;
 mod leaders;
 mod leases;
 mod members;
 mod memory;
 mod paced;
+mod paths;
 mod quota;
 mod slow_disks;
 mod space;
@@ -138,12 +142,13 @@ fn suited_drills<E: Flushable, H: Rules, M: state_machine::Rules>(
     level: Level,
 ) -> Vec<Kind<Drill<E, H, M>>> {
     use Property::{
-        DelaysAreBounded, FitsSmallestMember, LeaseKeepsItsAge, Progress, QueuesAreBounded, QuotaHolds,
-        RepliesMatchStore, RetriesBackOff, ServesWhileSlow, SmallRequestsPass, SpaceReclaimed, WorkIsBounded,
+        CommitsWithMajority, DelaysAreBounded, FailoverIsPrompt, FitsSmallestMember, LagIsBounded,
+        LeaseKeepsItsAge, Progress, QueuesAreBounded, QuotaHolds, RepliesMatchStore, RetriesBackOff,
+        ServesWhileSlow, SmallRequestsPass, SpaceReclaimed, WorkIsBounded,
     };
     use Situation::{
-        DiskDrill, FloodDrill, LeaderDrill, LeaseDrill, MembersDrill, MemoryDrill, QuotaDrill, SlowDiskDrill,
-        SpaceDrill, TimerDrill, WatchDrill,
+        DiskDrill, FailoverDrill, FloodDrill, LagDrill, LeaderDrill, LeaseDrill, MembersDrill, MemoryDrill,
+        PathDrill, QuotaDrill, SlowDiskDrill, SpaceDrill, TimerDrill, WatchDrill,
     };
     let has_history = level >= Level::HISTORY;
     let kind = |situation, property, suits, steps: fn(&mut Drill<E, H, M>) -> Result| Kind {
@@ -176,6 +181,14 @@ fn suited_drills<E: Flushable, H: Rules, M: state_machine::Rules>(
         kind(FloodDrill, SmallRequestsPass, has_three && has_history, Drill::pass_flood),
         kind(FloodDrill, QueuesAreBounded, has_three && has_history, Drill::refuse_flood),
         kind(FloodDrill, QueuesAreBounded, has_three && has_history, Drill::return_over_thin_link),
+        kind(PathDrill, CommitsWithMajority, has_three && has_history, Drill::swallow_bytes),
+        kind(PathDrill, CommitsWithMajority, has_three && has_history, Drill::fail_dials),
+        kind(PathDrill, CommitsWithMajority, has_three && has_history, Drill::lose_large_packets),
+        kind(LagDrill, LagIsBounded, has_three && has_history, Drill::share_link_unevenly),
+        kind(LagDrill, LagIsBounded, has_three && has_history, Drill::write_past_slow_voter),
+        kind(LagDrill, LagIsBounded, has_three && has_history, Drill::commit_beside_catch_up),
+        kind(FailoverDrill, FailoverIsPrompt, has_three && has_history, Drill::replace_crashed_leader),
+        kind(FailoverDrill, FailoverIsPrompt, has_three && has_history, Drill::raise_false_alarm),
         kind(MemoryDrill, QueuesAreBounded, has_three, Drill::fill_backlog),
         kind(MemoryDrill, FitsSmallestMember, level >= Level::EPOCHS, Drill::fit_smallest_member),
         kind(QuotaDrill, QuotaHolds, level >= Level::EPOCHS, Drill::change_quota),

@@ -1,7 +1,8 @@
 //! Runs a drill in which syncs and packets take time.
 //!
 //! Time advances in ticks. A slow disk takes several for a sync, and a thin link carries a number of bytes in each.
-//! Every lane of a link has that rate, as separate connections would have a fair share of it.
+//! Every lane of a link has that rate, as separate connections would have a fair share of it. The
+//! [connections](super::connections) can also fail.
 //!
 //! The members have a server's timeouts. Their sizes are about a thousandth of a server's.
 
@@ -10,13 +11,12 @@ use alloc::format;
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use super::connections::Network;
 use super::{Drill, Result};
 use crate::core::apply::Flushable;
-use crate::core::host::lanes::Lane;
 use crate::core::host::{Outcome, Rules, Thresholds, Ticket, Timeouts};
 use crate::core::raft::{Limits, NodeId, Term};
 use crate::core::state_machine;
-use crate::sim::cluster::links::Link;
 use crate::sim::servers::run::plan::DRAIN_STEPS_MAX;
 use crate::sim::servers::{Action, Call, Interval, Settings, Worker};
 
@@ -38,16 +38,7 @@ pub(super) struct Paced<'a, E, H, M: state_machine::Rules> {
     pub(super) slow_disks: BTreeMap<NodeId, u64>,
     /// When each running sync ends.
     syncs: BTreeMap<NodeId, u64>,
-    /// The bytes that a lane carries in a tick.
-    pub(super) link_rate: u64,
-    /// What each lane has carried in this tick, and of its next message.
-    lanes: BTreeMap<(Link, Lane), Carried>,
-}
-
-#[derive(Default)]
-struct Carried {
-    tick_bytes: u64,
-    message_bytes: u64,
+    pub(super) network: Network,
 }
 
 /// Gives the members a server's timeouts, and no limit that a drill does not ask for.
@@ -76,8 +67,7 @@ impl<'a, E: Flushable, H: Rules, M: state_machine::Rules> Paced<'a, E, H, M> {
             now: 0,
             slow_disks: BTreeMap::new(),
             syncs: BTreeMap::new(),
-            link_rate: u64::MAX,
-            lanes: BTreeMap::new(),
+            network: Network::new(),
         })
     }
 
@@ -85,8 +75,13 @@ impl<'a, E: Flushable, H: Rules, M: state_machine::Rules> Paced<'a, E, H, M> {
     pub(super) fn tick(&mut self) {
         self.drain();
         self.now += 1;
-        self.lanes.values_mut().for_each(|carried| carried.tick_bytes = 0);
-        self.drill.perform(Action::Pass(Interval::new(TICK, 0, 0)));
+        self.check_connections(TICK);
+        self.pass(TICK);
+    }
+
+    /// Advances the clocks, but neither the disks nor the thin links.
+    pub(super) fn pass(&mut self, time: Duration) {
+        self.drill.perform(Action::Pass(Interval::new(time, 0, 0)));
         for id in self.drill.cluster.members().collect::<Vec<_>>() {
             self.drill.perform(Action::Elapse(id, Duration::ZERO));
             self.drain();
@@ -94,7 +89,7 @@ impl<'a, E: Flushable, H: Rules, M: state_machine::Rules> Paced<'a, E, H, M> {
     }
 
     /// Does all that the disks and the links can still do in this tick.
-    fn drain(&mut self) {
+    pub(super) fn drain(&mut self) {
         for _ in 0..DRAIN_STEPS_MAX {
             let next = self.next_work().or_else(|| self.next_delivery());
             let Some(action) = next.filter(|_| self.drill.cluster.violation().is_none()) else { return };
@@ -116,26 +111,6 @@ impl<'a, E: Flushable, H: Rules, M: state_machine::Rules> Paced<'a, E, H, M> {
                 self.syncs.remove(&id);
             }
             return Some(Action::Work(id, worker));
-        }
-        None
-    }
-
-    fn next_delivery(&mut self) -> Option<Action> {
-        let cluster = &self.drill.cluster;
-        for (link, _) in cluster.busy_links() {
-            for lane in [Lane::Control, Lane::Entries, Lane::Bulk] {
-                let first = cluster.queued(link).enumerate().find(|(_, (its_lane, _))| *its_lane == lane);
-                let Some((position, (_, size_bytes))) = first else { continue };
-                let carried = self.lanes.entry((link, lane)).or_default();
-                let more_bytes = (size_bytes - carried.message_bytes)
-                    .min(self.link_rate.saturating_sub(carried.tick_bytes));
-                carried.tick_bytes += more_bytes;
-                carried.message_bytes += more_bytes;
-                if carried.message_bytes == size_bytes {
-                    carried.message_bytes = 0;
-                    return Some(Action::Deliver(link, position));
-                }
-            }
         }
         None
     }

@@ -5,7 +5,7 @@ use core::time::Duration;
 
 use super::{Group, OPEN_REQUESTS_MAX};
 use crate::core::apply::Flushable;
-use crate::core::host::Rules;
+use crate::core::host::{Delivery, Rules};
 use crate::core::raft::NodeId;
 use crate::core::state_machine;
 use crate::sim::cluster::links::Link;
@@ -43,6 +43,7 @@ pub(super) enum Event {
     /// Three requests reach a member in one turn of its event loop.
     Turn,
     Resign,
+    /// The transport reports something of a peer, which need not be true.
     Reconnect,
     CrashAll,
     /// A follower is cut off until the log has left it behind.
@@ -168,7 +169,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
                 None => self.progress(),
             },
             Event::Partition => self.partition(id, other, &members),
-            Event::Reconnect => self.perform(Action::Reconnect(id, other)),
+            Event::Reconnect => self.report_of_peer(id, other, leader),
             Event::CrossedAddresses => self.perform(Action::CrossAddresses(id)),
             Event::Lag if id == leader => {}
             // Two followers then need the leader's store at once.
@@ -177,7 +178,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
             }
             Event::Lag => self.leave_behind(&[id], leader, &members),
 
-            Event::Crash => self.crash(id),
+            Event::Crash => self.crash_noticeably(id, &members),
             Event::CrashAll => self.crash_all(),
             Event::Stall => self.toggle_stall(id),
             Event::Pause => self.pause(id),
@@ -297,6 +298,35 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
         // Release 0.1.0 draws from the whole range. Decision 0017 says why the top 2^48 ids are left out.
         let first_id = self.random.below((1u64 << 49).wrapping_neg());
         self.perform(Action::RunOldRelease(id, first_id));
+    }
+
+    /// Tells a member of a new connection, of its leader's crash, or of the way that its entries get through.
+    fn report_of_peer(&mut self, at: NodeId, peer: NodeId, leader: NodeId) {
+        match self.random.below(4) {
+            0 => self.perform(Action::Gone(at, leader)),
+            1 => {
+                let delivery = *self.random.pick(&[Delivery::Timely, Delivery::Slow, Delivery::Blocked]);
+                // Only a leader acts on this, and only if it concerns several of its voters.
+                for to in [at, peer] {
+                    self.reported.insert((leader, to));
+                    self.perform(Action::Delivery(leader, to, delivery));
+                }
+            }
+            _ => self.perform(Action::Reconnect(at, peer)),
+        }
+    }
+
+    /// Kills a member. Unless its machine has vanished, most of the others notice at once.
+    fn crash_noticeably(&mut self, id: NodeId, members: &[NodeId]) {
+        self.crash(id);
+        if self.random.chance(500) {
+            return;
+        }
+        for at in members {
+            if self.random.chance(800) {
+                self.perform(Action::Gone(*at, id));
+            }
+        }
     }
 
     /// Kills a member. None, one or all of its unsynced log writes survive.

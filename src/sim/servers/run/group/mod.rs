@@ -109,6 +109,8 @@ pub(super) struct Group<E, H, M: state_machine::Rules> {
     /// The members that were added, whether or not they have started.
     added: Vec<NodeId>,
     stalled: BTreeSet<(NodeId, Worker)>,
+    /// The links whose senders were told how their entries get through.
+    reported: BTreeSet<(NodeId, NodeId)>,
     /// Which clocks are fast in this round, and where the leader should be, if the group has regions.
     fast_clocks: u64,
     preferred_region: Option<u64>,
@@ -153,6 +155,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
             is_fault_phase: false,
             added: Vec::new(),
             stalled: BTreeSet::new(),
+            reported: BTreeSet::new(),
             fast_clocks: 0,
             preferred_region: None,
             leases: Vec::new(),

@@ -6,7 +6,7 @@ use core::time::Duration;
 
 use super::Group;
 use crate::core::apply::Flushable;
-use crate::core::host::{CLOCK_DRIFT_PERCENT, Rules};
+use crate::core::host::{CLOCK_DRIFT_PERCENT, Delivery, Rules};
 use crate::core::raft::NodeId;
 use crate::core::raft::progress::Flow;
 use crate::core::state_machine;
@@ -75,6 +75,9 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
     /// Ends all faults and waits until the cluster is quiescent.
     pub(super) fn recover(&mut self) {
         self.stalled.clear();
+        for (at, peer) in core::mem::take(&mut self.reported) {
+            self.perform(Action::Delivery(at, peer, Delivery::Timely));
+        }
         for link in self.cluster.cuts().collect::<Vec<_>>() {
             self.perform(Action::Cut(link, false));
         }
