@@ -51,6 +51,7 @@ mod process;
 pub(crate) mod programs;
 pub(crate) mod random_commands;
 mod readiness;
+pub(crate) mod relay;
 pub(crate) mod releases;
 pub(crate) mod requests;
 mod scratch;

@@ -42,11 +42,16 @@ pub(crate) fn spawn_old(dkv: &Dkv, name: &'static str, peer_port: u16, flags: &s
 }
 
 fn spawn_program(binary: &str, dkv: &Dkv, name: &'static str, peer_port: u16, flags: &str) -> Peer {
+    let member = spawn_member(binary, dkv, name, peer_port, &format!("{SHORT_TIMEOUTS} {flags}"));
+    Peer { member, name, peer_port }
+}
+
+/// Starts a member with only these flags, and does not wait for it.
+pub(crate) fn spawn_member(binary: &str, dkv: &Dkv, name: &str, peer_port: u16, flags: &str) -> Member {
     let address = free_address();
-    let flags = format!("--listen-peer-urls 127.0.0.1:{peer_port} {SHORT_TIMEOUTS} {flags}");
+    let flags = format!("--listen-peer-urls 127.0.0.1:{peer_port} {flags}");
     let mut command = dkv.serve_command(binary, name, &address, &flags);
-    let process = Guard::spawn(command.stdin(Stdio::piped()).stdout(Stdio::null()));
-    Peer { member: Member::new(process, address), name, peer_port }
+    Member::new(Guard::spawn(command.stdin(Stdio::piped()).stdout(Stdio::null())), address)
 }
 
 /// Free peer ports for a [`trio`].

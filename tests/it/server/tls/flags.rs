@@ -13,7 +13,9 @@ use tokio_rustls::rustls::version::{TLS12, TLS13};
 use tokio_rustls::rustls::{ClientConfig, ClientConnection, RootCertStore, SupportedProtocolVersion};
 
 use crate::kit::peers::{spawn, three_ports, trio};
-use crate::kit::{Dkv, Member, connect, eventually, free_address, free_port, get, initial_cluster};
+use crate::kit::{
+    Dkv, Member, Purpose, connect, delay, eventually, free_address, free_port, get, initial_cluster,
+};
 
 const SELF_SIGNED: &str = "a/.auto-tls/client.crt";
 
@@ -161,6 +163,10 @@ fn a_peer_is_refused_over_both_transports() {
         });
         a.ask(&dkv, "put key value");
         dkv.await_log("a", "QUIC handshake failed");
+        // Nor does it get in on a connection that `a` opens for it.
+        delay(Purpose::Subject, Duration::from_secs(3));
+        let received = a.metric_sum(&["etcd_network_peer_received_bytes_total", "From=\"3\""]);
+        assert_eq!(received.unwrap_or(0), 0, "{case}");
         drop(c);
         let _over_tcp = spawn(
             &dkv,

@@ -5,3 +5,4 @@ mod cables;
 mod conformance;
 mod faulty_network;
 mod peer_port;
+mod progress;
