@@ -6,8 +6,9 @@ use serde::Serialize;
 use tokio::time::Instant;
 
 use super::latency::Operation;
-use super::stretched::{LEADER, Layout, Stretched};
+use super::stretched::{LEADER, Layout, READ_LEASE, Stretched};
 use super::{Lab, Report, Summary, Target};
+use crate::core::host::{Rules, Shipped};
 use crate::lab::bench::{Error, failover};
 
 const LAYOUT: Layout = [1, 1, 1];
@@ -60,11 +61,13 @@ pub(super) async fn failover(lab: &Lab<'_>, report: &mut Report) -> Result<(), E
     // Election timeouts are random. A difference within two standard errors does not show that either is slower.
     let noise_ms = 2.0 * with_lease.error_ms.hypot(without_lease.error_ms);
     let Summary { mean_ms, count, .. } = without_lease;
+    // A crash is noticed at once, so no election timeout hides the successor's wait for the lease.
+    let wait_ms = Shipped::read_lease_wait(READ_LEASE).as_secs_f64() * 1000.0;
     let detail = format!("{mean_ms:.0} ms without a lease, noise {noise_ms:.0} ms, {count} rounds each");
     report.targets.push(Target::new(
         "failover with lease, mean",
         with_lease.mean_ms,
-        mean_ms + noise_ms,
+        mean_ms + noise_ms + wait_ms,
         detail,
     ));
     report.failover = Some(Failover { with_lease, without_lease });

@@ -31,7 +31,7 @@ pub(super) const LEADER: usize = 0;
 const DISTANT: [usize; 2] = [1, 2];
 
 /// The value of the setting `read-lease`.
-const READ_LEASE: &str = "500ms";
+pub(super) const READ_LEASE: Duration = Duration::from_millis(500);
 
 /// The pause before a refused change of the members or the leader is repeated.
 const RETRY: Duration = Duration::from_millis(200);
@@ -119,8 +119,8 @@ impl<'a> Stretched<'a> {
     }
 
     pub(super) async fn set_lease(&self, is_on: bool) -> Result<(), Error> {
-        let value = if is_on { READ_LEASE } else { "off" };
-        let request = NamedValue { name: "read-lease".to_owned(), value: value.to_owned() };
+        let value = if is_on { format!("{}ms", READ_LEASE.as_millis()) } else { "off".to_owned() };
+        let request = NamedValue { name: "read-lease".to_owned(), value };
         let _: SetResponse = submit(&self.cluster.endpoints(), method::settings::SET, request).await?;
         Ok(())
     }
