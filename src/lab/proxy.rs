@@ -11,14 +11,17 @@
 //! packet           length u32  checksum u32  content                          repeated
 //! ```
 //!
+//! What the accepting member sends after the handshake travels on the opposite link. [`connection`] carries both directions.
+//!
 //! In a sharded cluster each group has its own connections and its own ids. The proxy then learns the sender of an id from
 //! the peer address in its first connection, whose handshake passes without faults.
 //!
 //! [`udp`] applies the same link faults to the datagrams of QUIC. [`wan`] delays and cuts any other TCP traffic.
 //!
-//! Left out: corrupt packets, which the checksums catch, and faults in peer RPCs (joins, forwarded membership changes, and
-//! requests for a group that the sender does not hold).
+//! Left out: corrupt packets, which the checksums catch. Peer RPCs (joins, forwarded membership changes, and requests for
+//! a group that the sender does not hold) get no fault except failing dials.
 
+mod connection;
 pub(crate) mod udp;
 pub(crate) mod wan;
 
@@ -27,12 +30,12 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use tokio::io::{AsyncReadExt, AsyncWriteExt, copy, copy_bidirectional};
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional, sink};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep_until};
 
+use self::connection::Connection;
 use crate::sim::cluster::random::Random;
 
 /// The magic of a peer handshake. Any other connection is a peer RPC, which is forwarded unchanged.
@@ -41,18 +44,31 @@ const HANDSHAKE_MAGIC: &[u8] = b"DKVPEERS";
 /// The lane whose handshake is followed by an RPC, and not by packets.
 const REQUEST_LANE: u64 = 3;
 
+/// The lane on which the acceptor then makes a handshake of its own, and sends the packets.
+const CALL_BACK_LANE: u64 = 5;
+
 /// The magic, two versions and the length.
 const HANDSHAKE_HEADER_BYTES: usize = 16;
 
 /// The cluster, the sender, the receiver and the lane that a handshake names.
 type Ids = [u64; 4];
 
-/// Upper bounds on the size of a handshake and of a packet.
+/// An upper bound on the size of a handshake.
 const HANDSHAKE_BYTES_MAX: usize = 4096;
-const PACKET_BYTES_MAX: usize = 16 << 20;
 
-/// The capacity of a channel's queue. Further packets are dropped.
-const QUEUE_BYTES_MAX: usize = 32 << 20;
+/// A link with a limited rate makes up for this much idle time, or timers that fire late would lower its rate.
+const RATE_CREDIT: Duration = Duration::from_millis(20);
+
+/// What happens to the connections that the sender of a link opens. Those that its receiver opens are not affected.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Dials {
+    #[default]
+    Succeed,
+    /// The open ones are closed, and each new one is closed at once.
+    AreRefused,
+    /// The open ones are closed, and new ones get no answer.
+    Hang,
+}
 
 /// The fault profile of one directed link.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -69,8 +85,11 @@ pub(crate) struct LinkFaults {
     pub(crate) duplication: u64,
     /// The probability that a packet resets the connection, in permille.
     pub(crate) reset: u64,
-    /// The rate of each TCP connection. A sender that exceeds it has to wait.
+    /// The rate that all connections share. A sender that exceeds it has to wait, or loses datagrams.
     pub(crate) bytes_per_second: Option<u64>,
+    /// Larger datagrams are dropped. A TCP connection becomes a black hole at its first larger chunk.
+    pub(crate) mtu: Option<usize>,
+    pub(crate) dials: Dials,
 }
 
 impl LinkFaults {
@@ -82,7 +101,17 @@ impl LinkFaults {
         duplication: 0,
         reset: 0,
         bytes_per_second: None,
+        mtu: None,
+        dials: Dials::Succeed,
     };
+
+    fn is_too_large(&self, bytes: usize) -> bool {
+        self.mtu.is_some_and(|mtu| bytes > mtu)
+    }
+
+    fn is_blocked(&self) -> bool {
+        self.is_cut || self.is_held
+    }
 
     /// When a packet that is sent now arrives.
     fn delivery_time(&self, random: &mut Random) -> Instant {
@@ -95,6 +124,10 @@ struct Link {
     /// The time that every packet over TCP takes, besides the delay of any fault.
     latency: Duration,
     faults: watch::Sender<LinkFaults>,
+    /// Signalled to turn the connections that the sender has opened so far into black holes.
+    swallow: watch::Sender<()>,
+    /// When a link with a limited rate will have carried all that it has taken.
+    busy_until: Mutex<Instant>,
     /// A packet must stay within its group and its lane.
     channels: Mutex<BTreeMap<Ids, Arc<Channel>>>,
 }
@@ -141,6 +174,8 @@ pub(crate) struct Proxy {
     addresses: Mutex<BTreeMap<usize, String>>,
     /// Two slots whose connections reach the other one's member.
     crossed: watch::Sender<Option<[usize; 2]>>,
+    /// Signalled when all faults are removed.
+    healed: watch::Sender<()>,
     links: Vec<Link>,
     random: Mutex<Random>,
 }
@@ -154,6 +189,24 @@ fn swapped(crossed: Option<[usize; 2]>, slot: usize) -> usize {
     match crossed {
         Some([one, other] | [other, one]) if one == slot => other,
         _ => slot,
+    }
+}
+
+impl Link {
+    fn busy_until(&self) -> MutexGuard<'_, Instant> {
+        self.busy_until.lock().expect("no holder of the lock panics")
+    }
+
+    /// Takes the link's next turn for this many bytes, and returns when they will have passed.
+    fn reserve(&self, bytes: usize, bytes_per_second: u64) -> Instant {
+        let duration = Duration::from_secs(bytes as u64) / bytes_per_second as u32;
+        let mut busy_until = self.busy_until();
+        *busy_until = (Instant::now() - RATE_CREDIT).max(*busy_until) + duration;
+        *busy_until
+    }
+
+    async fn wait_until_dials_fail(&self) {
+        drop(self.faults.subscribe().wait_for(|faults| faults.dials != Dials::Succeed).await);
     }
 }
 
@@ -237,6 +290,8 @@ impl Proxy {
         let link = |at| Link {
             latency: latency(at / members, at % members),
             faults: watch::Sender::new(LinkFaults::default()),
+            swallow: watch::Sender::new(()),
+            busy_until: Mutex::new(Instant::now()),
             channels: Mutex::default(),
         };
         let learned = Mutex::default();
@@ -246,7 +301,19 @@ impl Proxy {
         let random = Mutex::new(Random::new(seed));
         let addresses = Mutex::default();
         let crossed = watch::Sender::new(None);
-        Arc::new(Proxy { members, senders, learned, listeners, slots, addresses, crossed, links, random })
+        let healed = watch::Sender::new(());
+        Arc::new(Proxy {
+            members,
+            senders,
+            learned,
+            listeners,
+            slots,
+            addresses,
+            crossed,
+            healed,
+            links,
+            random,
+        })
     }
 
     /// The number of slots.
@@ -268,12 +335,31 @@ impl Proxy {
         &self.links[from * self.members + to]
     }
 
+    /// Each link as `(from, to)`.
+    fn pairs(&self) -> impl Iterator<Item = (usize, usize)> {
+        (0..self.members).flat_map(|from| (0..self.members).map(move |to| (from, to)))
+    }
+
     /// Sets the profile of each link `(from, to)` for which `faults` returns one.
     pub(crate) fn set(&self, faults: impl Fn(usize, usize) -> Option<LinkFaults>) {
-        for (from, to) in (0..self.members).flat_map(|from| (0..self.members).map(move |to| (from, to))) {
+        for (from, to) in self.pairs() {
             if let Some(faults) = faults(from, to) {
                 self.link(from, to).faults.send_replace(faults);
             }
+        }
+    }
+
+    /// Changes the profile of each link `(from, to)` that `is_hit` selects, and keeps its other faults.
+    pub(crate) fn change(&self, is_hit: impl Fn(usize, usize) -> bool, change: impl Fn(&mut LinkFaults)) {
+        for (from, to) in self.pairs().filter(|(from, to)| is_hit(*from, *to)) {
+            self.link(from, to).faults.send_modify(&change);
+        }
+    }
+
+    /// Turns the open TCP connections from `from` to `to` that `is_hit` selects into black holes. Later connections work.
+    pub(crate) fn swallow(&self, is_hit: impl Fn(usize, usize) -> bool) {
+        for (from, to) in self.pairs().filter(|(from, to)| is_hit(*from, *to)) {
+            self.link(from, to).swallow.send_replace(());
         }
     }
 
@@ -282,8 +368,9 @@ impl Proxy {
         self.crossed.send_replace(Some(slots));
     }
 
-    /// Removes all faults.
+    /// Removes all faults, and closes the connections that have become black holes.
     pub(crate) fn heal(&self) {
+        self.healed.send_replace(());
         self.crossed.send_if_modified(|crossed| crossed.take().is_some());
         self.set(|_, _| Some(LinkFaults::default()));
     }
@@ -329,20 +416,25 @@ impl Proxy {
         let (words, _) = handshake[HANDSHAKE_HEADER_BYTES..].as_chunks();
         let [cluster, sender, receiver, .., lane] = *words.first_chunk::<9>().ok_or_else(invalid_data)?;
         let ids: Ids = [cluster, sender, receiver, lane].map(u64::from_le_bytes);
-        if ids[3] == REQUEST_LANE {
-            return forward_unchanged(source, address, &handshake).await;
-        }
         let from = match self.senders {
             Senders::Learned => {
                 self.learned.lock().expect("no holder of the lock panics").get(&ids[..2]).copied()
             }
             _ => self.slot(ids[1]),
         };
+        match from.map(|from| self.link(from, to).faults.borrow().dials) {
+            Some(Dials::AreRefused) => return Err(io::ErrorKind::ConnectionRefused.into()),
+            Some(Dials::Hang) => return self.hang(source).await,
+            Some(Dials::Succeed) | None => {}
+        }
+        if ids[3] == REQUEST_LANE {
+            return forward_unchanged(source, address, &handshake).await;
+        }
         match (from, self.senders) {
             (Some(from), _) => {
                 let mut faults = self.link(from, to).faults.subscribe();
                 tokio::select! {
-                    _ = faults.wait_for(|faults| !faults.is_cut && !faults.is_held) => {}
+                    _ = faults.wait_for(|faults| !faults.is_blocked()) => {}
                     // The sender is silent until its handshake is answered, so it has disconnected.
                     _ = source.read_u8() => return Ok(()),
                 }
@@ -351,18 +443,31 @@ impl Proxy {
             (None, Senders::AssignedOrUnknown) => {
                 return forward_unchanged(source, address, &handshake).await;
             }
+            // A call back has no peer address from which to learn its sender.
+            (None, Senders::Learned) if ids[3] == CALL_BACK_LANE => {
+                return forward_unchanged(source, address, &handshake).await;
+            }
             (None, Senders::Learned) => {}
         }
         let mut target = TcpStream::connect(address).await?;
         target.set_nodelay(true)?;
         target.write_all(&handshake).await?;
-        let (source, mut back) = source.into_split();
-        let (mut answers, target) = target.into_split();
-        tokio::select! {
-            // The receiver sends only its answer to the handshake.
-            ended = copy(&mut answers, &mut back) => ended.map(drop),
-            ended = self.forward_packets(from, to, ids, source, target) => ended,
+        if let (Some(from), CALL_BACK_LANE) = (from, ids[3]) {
+            return Connection::of_streams(self, from, to).carry(source, target).await;
         }
+        let peer_address = finish_handshake(&mut source, &mut target).await?;
+        let from = from.or_else(|| self.learn(ids, &peer_address)).ok_or_else(invalid_data)?;
+        Connection::of_packets(self, from, to, ids).carry(source, target).await
+    }
+
+    /// Leaves a dial unanswered until its sender gives up or the faults are removed.
+    async fn hang(&self, mut source: TcpStream) -> io::Result<()> {
+        let mut healed = self.healed.subscribe();
+        tokio::select! {
+            () = discard(&mut source) => {}
+            _ = healed.changed() => {}
+        }
+        Ok(())
     }
 
     /// Notes that the sender of a handshake is the member with this peer address, and returns its slot.
@@ -372,69 +477,35 @@ impl Proxy {
         self.learned.lock().expect("no holder of the lock panics").insert([cluster, sender], slot);
         Some(slot)
     }
+}
 
-    /// Forwards the sender's peer address, and then its packets.
-    async fn forward_packets(
-        &self,
-        from: Option<usize>,
-        to: usize,
-        ids: Ids,
-        mut source: OwnedReadHalf,
-        mut target: OwnedWriteHalf,
-    ) -> io::Result<()> {
-        let length = source.read_u16_le().await?;
-        let mut address = length.to_le_bytes().to_vec();
-        address.resize(2 + usize::from(length), 0);
-        source.read_exact(&mut address[2..]).await?;
-        target.write_all(&address).await?;
-        let link = self.link(from.or_else(|| self.learn(ids, &address[2..])).ok_or_else(invalid_data)?, to);
-        let channel =
-            Arc::clone(link.channels.lock().expect("no holder of the lock panics").entry(ids).or_default());
+/// Forwards the verdict and the sender's peer address without faults, and returns that address.
+async fn finish_handshake(source: &mut TcpStream, target: &mut TcpStream) -> io::Result<Vec<u8>> {
+    let (mut requests, mut back) = source.split();
+    let mut reading = std::pin::pin!(async {
+        let length = requests.read_u16_le().await?;
+        let mut address = vec![0; usize::from(length)];
+        requests.read_exact(&mut address).await?;
+        io::Result::Ok((length, address))
+    });
+    let mut verdict = [0; 256];
+    let (length, address) = loop {
         tokio::select! {
-            ended = self.enqueue(link, &channel, source) => ended,
-            ended = deliver(link, &channel, target) => ended,
+            biased;
+            read = &mut reading => break read?,
+            read = target.read(&mut verdict) => match read? {
+                0 => return Err(io::ErrorKind::UnexpectedEof.into()),
+                length => back.write_all(&verdict[..length]).await?,
+            },
         }
-    }
+    };
+    target.write_all(&[&length.to_le_bytes(), &address[..]].concat()).await?;
+    Ok(address)
+}
 
-    /// Reads the sender's packets, applies the link's faults and queues the packets that remain.
-    async fn enqueue(&self, link: &Link, channel: &Channel, source: OwnedReadHalf) -> io::Result<()> {
-        let mut source = tokio::io::BufReader::with_capacity(1 << 16, source);
-        let mut busy_until = Instant::now();
-        loop {
-            let mut packet = vec![0; 8];
-            source.read_exact(&mut packet).await?;
-            let length = u32::from_le_bytes(packet[..4].try_into().map_err(|_| invalid_data())?) as usize;
-            if length > PACKET_BYTES_MAX {
-                return Err(invalid_data());
-            }
-            packet.resize(8 + length, 0);
-            source.read_exact(&mut packet[8..]).await?;
-            let faults = *link.faults.borrow();
-            if let Some(rate) = faults.bytes_per_second {
-                let now = Instant::now();
-                busy_until = busy_until.max(now) + Duration::from_secs(packet.len() as u64) / rate as u32;
-                // A sleep takes at least a millisecond, so small packets share one.
-                if busy_until > now + Duration::from_millis(2) {
-                    sleep_until(busy_until).await;
-                }
-            }
-            let mut random = self.random.lock().expect("no holder of the lock panics");
-            if random.chance(faults.reset) {
-                return Err(io::ErrorKind::ConnectionReset.into());
-            }
-            if faults.is_cut || random.chance(faults.loss) {
-                continue;
-            }
-            if random.chance(faults.duplication) {
-                channel.push(
-                    faults.delivery_time(&mut random) + link.latency,
-                    packet.clone(),
-                    QUEUE_BYTES_MAX,
-                );
-            }
-            channel.push(faults.delivery_time(&mut random) + link.latency, packet, QUEUE_BYTES_MAX);
-        }
-    }
+/// Drops what a member sends, until it closes or resets the connection.
+async fn discard(stream: &mut TcpStream) {
+    drop(tokio::io::copy(stream, &mut sink()).await);
 }
 
 /// Forwards the bytes already `read`, and then both directions unchanged.
@@ -443,15 +514,4 @@ async fn forward_unchanged(mut source: TcpStream, address: &str, read: &[u8]) ->
     target.set_nodelay(true)?;
     target.write_all(read).await?;
     copy_bidirectional(&mut source, &mut target).await.map(drop)
-}
-
-/// Writes the queued packets to the receiver when they are due.
-async fn deliver(link: &Link, channel: &Channel, mut target: OwnedWriteHalf) -> io::Result<()> {
-    loop {
-        let packets = channel.next_due(link).await;
-        // A cut also drops the packets in flight.
-        if !link.faults.borrow().is_cut {
-            target.write_all(&packets.concat()).await?;
-        }
-    }
 }

@@ -8,19 +8,29 @@
 //! member a ──► advertised socket of b ──► queue of link (a, b) ──► advertised socket of a ──► member b
 //! ```
 //!
-//! All [`LinkFaults`](super::LinkFaults) apply except `reset`. Peer RPCs get the same faults as packets.
+//! All [`LinkFaults`](super::LinkFaults) apply except `reset`. Peer RPCs get the same faults as packets. Failing dials
+//! hang, and leave open connections alone, because only the datagrams of a handshake show which side has dialled.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 
 use serde::Serialize;
 use tokio::net::UdpSocket;
+use tokio::time::Instant;
 
-use super::{Channel, Proxy};
+use super::{Channel, Dials, Proxy};
 
 /// The capacity of a link's queue. Further datagrams are dropped.
 const QUEUE_BYTES_MAX: usize = 1 << 20;
+
+/// A link with a limited rate drops a datagram that would wait longer for its turn.
+const BACKLOG_MAX: Duration = Duration::from_millis(100);
+
+/// The bit in the first byte of a QUIC packet that marks a long header.
+const LONG_HEADER: u8 = 0x80;
 
 /// What happened to the datagrams between the members.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
@@ -29,7 +39,7 @@ pub(crate) struct DatagramCounts {
     received: u64,
     /// Those dropped at random.
     lost: u64,
-    /// Those dropped by a cut link.
+    /// Those dropped by a cut link, for their size, or because they open a connection.
     cut: u64,
     /// Those dropped by a full queue.
     overflowed: u64,
@@ -62,7 +72,20 @@ pub(crate) struct UdpProxy {
     loss: u64,
     /// The datagrams in flight, by sender and receiver.
     channels: Vec<Vec<Channel>>,
+    /// The connection ids that members have chosen for themselves in handshakes.
+    chosen_ids: Mutex<BTreeSet<Vec<u8>>>,
     counts: Mutex<DatagramCounts>,
+}
+
+/// The destination's and the source's connection id, if the datagram begins with a long header, as those of a handshake do.
+fn connection_ids(datagram: &[u8]) -> Option<(&[u8], &[u8])> {
+    let ([flags, _version @ .., length], rest) = datagram.split_first_chunk::<6>()?;
+    if flags & LONG_HEADER == 0 {
+        return None;
+    }
+    let (destination, rest) = rest.split_at_checked(usize::from(*length))?;
+    let (length, rest) = rest.split_first()?;
+    Some((destination, rest.get(..usize::from(*length))?))
 }
 
 impl UdpProxy {
@@ -70,7 +93,8 @@ impl UdpProxy {
     pub(crate) fn start(proxy: Arc<Proxy>, slots: Vec<UdpSlot>, loss: u64) -> Arc<UdpProxy> {
         let count = slots.len();
         let channels = (0..count).map(|_| (0..count).map(|_| Channel::default()).collect()).collect();
-        let udp = Arc::new(UdpProxy { proxy, slots, loss, channels, counts: Mutex::default() });
+        let chosen_ids = Mutex::default();
+        let udp = Arc::new(UdpProxy { proxy, slots, loss, channels, chosen_ids, counts: Mutex::default() });
         for to in 0..count {
             tokio::spawn(Arc::clone(&udp).receive(to));
             for from in 0..count {
@@ -96,21 +120,37 @@ impl UdpProxy {
         }
     }
 
+    /// Whether a datagram opens a connection. Only a dialler makes up the id of the other side.
+    fn is_dial(&self, datagram: &[u8]) -> bool {
+        let Some((destination, source)) = connection_ids(datagram) else { return false };
+        let mut chosen_ids = self.chosen_ids.lock().expect("no holder of the lock panics");
+        chosen_ids.insert(source.to_vec());
+        !chosen_ids.contains(destination)
+    }
+
     /// Applies the link's faults to a datagram, and queues what remains.
     fn enqueue(&self, from: usize, to: usize, datagram: &[u8]) {
-        let faults = *self.proxy.link(from, to).faults.borrow();
+        let link = self.proxy.link(from, to);
+        let faults = *link.faults.borrow();
+        let is_dial = self.is_dial(datagram);
         let mut counts = self.counts();
         let mut random = self.proxy.random.lock().expect("no holder of the lock panics");
         counts.received += 1;
-        if faults.is_cut {
+        if faults.is_cut || faults.is_too_large(datagram.len()) || (is_dial && faults.dials != Dials::Succeed)
+        {
             counts.cut += 1;
         } else if random.chance(self.loss) || random.chance(faults.loss) {
             counts.lost += 1;
+        } else if faults.bytes_per_second.is_some() && *link.busy_until() > Instant::now() + BACKLOG_MAX {
+            counts.overflowed += 1;
         } else {
             let duplicates = u64::from(random.chance(faults.duplication));
             counts.duplicated += duplicates;
             for _ in 0..=duplicates {
-                let due = faults.delivery_time(&mut random);
+                let mut due = faults.delivery_time(&mut random);
+                if let Some(rate) = faults.bytes_per_second {
+                    due = due.max(link.reserve(datagram.len(), rate));
+                }
                 let is_queued = self.channels[from][to].push(due, datagram.to_vec(), QUEUE_BYTES_MAX);
                 counts.overflowed += u64::from(!is_queued);
             }
@@ -138,8 +178,6 @@ impl UdpProxy {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
     use crate::lab::proxy::LinkFaults;
 
@@ -229,6 +267,35 @@ mod tests {
         arrived.sort_unstable();
         arrived.dedup();
         assert_eq!(arrived.len() as u64, 60 - lost);
+    }
+
+    #[tokio::test]
+    async fn only_datagrams_above_the_mtu_are_dropped() {
+        let network = Network::new(0).await;
+        network.set(LinkFaults { mtu: Some(100), ..LinkFaults::default() });
+        network.udp.enqueue(0, 1, &[1; 101]);
+        network.udp.enqueue(0, 1, &[2; 100]);
+        assert_eq!(network.receive(1).await.0, 2);
+    }
+
+    #[tokio::test]
+    async fn a_member_that_cannot_dial_still_answers_a_dial() {
+        let network = Network::new(0).await;
+        let handshake = |flags, destination, source| [flags, 0, 0, 0, 1, 1, destination, 1, source];
+        network.set(LinkFaults { dials: Dials::Hang, ..LinkFaults::default() });
+        network.udp.enqueue(0, 1, &handshake(0xc1, 10, 11));
+        network.udp.enqueue(1, 0, &handshake(0xc2, 20, 21));
+        network.udp.enqueue(0, 1, &handshake(0xc3, 21, 12));
+        assert_eq!(network.receive(0).await.0, 0xc2);
+        assert_eq!(network.receive(1).await.0, 0xc3);
+    }
+
+    #[tokio::test]
+    async fn a_thin_link_drops_what_exceeds_its_backlog() {
+        let network = Network::new(0).await;
+        network.set(LinkFaults { bytes_per_second: Some(1), ..LinkFaults::default() });
+        (0..3).for_each(|_| network.udp.enqueue(0, 1, &[7; 1000]));
+        assert_eq!(network.udp.counts().overflowed, 2);
     }
 
     #[tokio::test]
