@@ -69,7 +69,7 @@ pub(crate) struct Arguments {
     /// Number of clients
     #[arg(long, default_value_t = 12, value_parser = clap::value_parser!(u16).range(1..=256))]
     clients: u16,
-    /// Kinds of fault to inject [default: all]
+    /// Kinds of fault to inject; some run only if named [default: all]
     #[arg(long, value_name = "KIND,…", value_delimiter = ',')]
     faults: Vec<Kind>,
     /// Engine of all members, or of each one: memory, redb, fjall or disk; members that join take the list in turn
@@ -159,8 +159,12 @@ impl Arguments {
             Some("--spares needs at least 3 --nodes, because a quorum must survive a death".to_owned())
         } else if self.loss.is_some() && !is_quic {
             Some("--loss needs --peer-transport quic".to_owned())
-        } else if self.faults.contains(&Kind::ThinLinks) && is_quic {
-            Some("the fault thin-links needs --peer-transport tcp".to_owned())
+        } else if let Some(kind) = self.faults.iter().find(|kind| is_quic && kind.needs_tcp()) {
+            Some(format!("the fault {kind} needs --peer-transport tcp"))
+        } else if let Some(kind) =
+            self.faults.iter().find(|kind| self.nodes() < 3 && kind.is_partial_failure())
+        {
+            Some(format!("the fault {kind} needs at least three members"))
         } else if self.upgrade_from.is_some() && is_quic {
             Some("--upgrade-from needs --peer-transport tcp, because release 0.1.0 has no QUIC".to_owned())
         } else if self.takeover_from.is_some() {

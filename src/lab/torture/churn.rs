@@ -10,7 +10,8 @@ use tokio::time::{Instant, sleep};
 use tonic::Status;
 
 use super::error::{ClusterError, Error};
-use super::members::{Entrance, remove_replicas};
+use super::files::remove_replicas;
+use super::members::Entrance;
 use super::nemesis::Nemesis;
 use super::requests::{endpoint, within};
 use crate::core::shard::REPLICAS;

@@ -92,6 +92,17 @@ pub(crate) enum ClusterError {
     Unavailable { name: String, region: String, timeout: Duration, last: String },
     #[error("no member served a write within {timeout:?} while {fault}; the last error was {last:?}")]
     NoService { fault: String, timeout: Duration, last: String },
+    #[error(
+        "{majority} can exchange entries, but none served a write within {timeout:?} while {fault}; the last error was \
+         {last:?}"
+    )]
+    NoProgress { majority: String, fault: String, timeout: Duration, last: String },
+    #[error(
+        "a lease with a TTL of {ttl:?} ended although a renewal was sent every {interval:?}, while {fault}"
+    )]
+    LeaseLost { fault: String, ttl: Duration, interval: Duration },
+    #[error("{name} served a write, although it had a quorum only with the old copy of {stale}")]
+    StaleQuorum { name: String, stale: String },
     #[error("after {timeout:?} without a fault, {reason}")]
     TakeoverStuck { timeout: Duration, reason: String },
     #[error("{0}")]
@@ -109,6 +120,11 @@ impl ClusterError {
             ClusterError::NoRaise(_) => "the feature level does not rise",
             ClusterError::Unavailable { .. } => "the cluster does not survive the loss of a region",
             ClusterError::NoService { .. } => "a slow cluster does not serve",
+            ClusterError::NoProgress { .. } => {
+                "writes do not commit although a majority can exchange entries"
+            }
+            ClusterError::LeaseLost { .. } => "a lease that was renewed in time ended",
+            ClusterError::StaleQuorum { .. } => "a stale member counted towards a quorum",
             ClusterError::TakeoverStuck { .. } => "the takeover is stuck",
             ClusterError::StoresDiffer(_) => "dkv reports that it differs from etcd",
         }

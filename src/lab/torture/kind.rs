@@ -61,6 +61,14 @@ pub(crate) enum Kind {
     ThinLinks,
     /// Send a burst of large writes to every member
     Burst,
+    /// Let open connections swallow their bytes without closing; only if named; needs --peer-transport tcp
+    BlackHole,
+    /// Let the dials from or to a member fail; only if named
+    OneWayDials,
+    /// Drop the large packets of a member, and pass its small ones; only if named
+    LargePackets,
+    /// Give two followers uneven shares of the leader's link under large writes, and swap them; only if named
+    UnevenShares,
     /// Upgrade a member or roll it back. `--upgrade-from` selects this.
     #[value(skip)]
     SwitchRelease,
@@ -90,6 +98,16 @@ impl Kind {
     /// Whether this fault makes the cluster slow, and requires it to serve meanwhile.
     pub(super) fn is_overload(self) -> bool {
         matches!(self, Kind::SlowDisks | Kind::ThinLinks | Kind::Burst)
+    }
+
+    /// Whether this fault lets some packets through, and requires a majority to commit meanwhile.
+    pub(crate) fn is_partial_failure(self) -> bool {
+        matches!(self, Kind::BlackHole | Kind::OneWayDials | Kind::LargePackets | Kind::UnevenShares)
+    }
+
+    /// Whether this fault cannot be injected between members that use QUIC.
+    pub(crate) fn needs_tcp(self) -> bool {
+        matches!(self, Kind::ThinLinks | Kind::BlackHole)
     }
 
     /// Whether this fault needs a cluster whose keys are all in one group.
@@ -123,8 +141,9 @@ impl Kind {
 
     /// Explains why this fault does not suit a run with or without `--regions` and `--links`.
     pub(crate) fn region_conflict(self, has_regions: bool, has_links: bool) -> Option<&'static str> {
-        let is_unsuited_to_links =
-            self.needs_one_group() || matches!(self, Kind::Stall | Kind::CrossAddresses);
+        let is_unsuited_to_links = self.needs_one_group()
+            || self.is_partial_failure()
+            || matches!(self, Kind::Stall | Kind::CrossAddresses);
         match self {
             Kind::CutRegion if !has_regions && !has_links => Some("needs --regions or --links"),
             Kind::CutPair if !has_links => Some("needs --links"),
@@ -164,6 +183,10 @@ impl Kind {
             Kind::SlowDisks => "slow-disks",
             Kind::ThinLinks => "thin-links",
             Kind::Burst => "burst",
+            Kind::BlackHole => "black-hole",
+            Kind::OneWayDials => "one-way-dials",
+            Kind::LargePackets => "large-packets",
+            Kind::UnevenShares => "uneven-shares",
             Kind::SwitchRelease => "switch-release",
             Kind::DisturbStart => "disturb-start",
             Kind::DisturbEtcd => "disturb-etcd",

@@ -4,7 +4,7 @@
 //! spare, or one for the member that joins next. A member that exits on its own or fails to restart is a finding, unless it could not get its port.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, BufRead, BufReader};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -18,14 +18,13 @@ use tokio::process::Command;
 use tokio::time::timeout;
 
 use super::error::{ClusterError, Error, HarnessError, MemberFailure};
+use super::files::{CERTIFICATES, OLD_COPY, PEER, RECORDINGS, archive, remove_data};
 use super::upgrade::{OldRelease, Release};
-use crate::cli::certificates::{self, AUTHORITY, CLIENTS};
+use crate::cli::certificates;
 use crate::cli::supervisor::{Engines, Event, MemberFlags, Process, Startup};
 use crate::lab::proxy::Proxy;
 use crate::lab::proxy::udp::{DatagramCounts, UdpProxy, UdpSlot};
 use crate::server::node::EngineKind;
-use crate::server::node::recorder::is_recording;
-use crate::server::node::storage::layout::{GROUPS, LOCK, is_member_file, is_settings_file, store_of};
 
 /// The heartbeat interval and the election timeout. They are half the defaults, so that more elections happen.
 pub(super) const HEARTBEAT_MS: u64 = 50;
@@ -36,16 +35,6 @@ const PROCESS_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How many lines of a failed member's log are reported.
 const LOG_LINES: usize = 12;
-
-/// The subdirectory for the members' recordings.
-const RECORDINGS: &str = "recordings";
-
-/// The subdirectory that has a directory for each linked cluster.
-pub(super) const CLUSTERS: &str = "clusters";
-
-/// The subdirectory for the certificates, and the name of the one that all members share.
-const CERTIFICATES: &str = "certs";
-const PEER: &str = "peer";
 
 /// How many members have occupied each slot. While a slot's number is unchanged, so is its data directory.
 #[derive(Clone)]
@@ -157,75 +146,6 @@ async fn reserve_with_udp() -> io::Result<(TcpSocket, SocketAddr, UdpSocket)> {
             Err(error) if error.kind() == io::ErrorKind::AddrInUse => {}
             udp => return Ok((socket, address, udp?)),
         }
-    }
-}
-
-/// Removes the members' data directories, logs and certificates from `out`, and nothing else.
-pub(super) fn clear(out: &Path) {
-    for cluster in fs::read_dir(out.join(CLUSTERS)).into_iter().flatten().flatten() {
-        if cluster.file_type().is_ok_and(|kind| kind.is_dir()) {
-            clear(&cluster.path());
-            drop(fs::remove_dir(cluster.path()));
-        }
-    }
-    drop(fs::remove_dir(out.join(CLUSTERS)));
-    remove_files(&out.join(CERTIFICATES), |name, _| {
-        matches!(name.split_once('.'), Some((AUTHORITY | CLIENTS | PEER, "crt" | "key")))
-    });
-    let is_member = |name: &str| {
-        let number = name.strip_prefix('n').and_then(|number| number.parse::<usize>().ok());
-        number.is_some_and(|number| name == format!("n{number}"))
-    };
-    for entry in fs::read_dir(out).into_iter().flatten().flatten() {
-        let name = entry.file_name().into_string().unwrap_or_default();
-        if name.strip_suffix(".log").is_some_and(is_member) {
-            drop(fs::remove_file(entry.path()));
-        } else if is_member(&name) && entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-            remove_data(&entry.path());
-        }
-    }
-}
-
-/// Removes the members' recordings from `out`.
-pub(super) fn clear_recordings(out: &Path) {
-    remove_files(&out.join(RECORDINGS), |name, path| name.contains(".rec") && is_recording(path));
-}
-
-/// Removes the replicas in a member's data directory.
-pub(super) fn remove_replicas(directory: &Path) {
-    for group in fs::read_dir(directory.join(GROUPS)).into_iter().flatten().flatten() {
-        if group.file_type().is_ok_and(|kind| kind.is_dir()) {
-            remove_data(&group.path());
-        }
-    }
-}
-
-fn remove_data(directory: &Path) {
-    remove_replicas(directory);
-    drop(fs::remove_dir(directory.join(GROUPS)));
-    remove_files(directory, |name, _| name == LOCK || is_member_file(name) || is_settings_file(name));
-}
-
-/// Removes the files whose name and path pass `is_ours`, and then the directory if it is empty.
-fn remove_files(directory: &Path, is_ours: fn(&str, &Path) -> bool) {
-    for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
-        let name = entry.file_name().into_string().unwrap_or_default();
-        let path = entry.path();
-        if is_ours(&name, &path) {
-            let is_directory = matches!(store_of(&name), Some((_, EngineKind::Fjall)));
-            drop(if is_directory { fs::remove_dir_all(path) } else { fs::remove_file(path) });
-        }
-    }
-    drop(fs::remove_dir(directory));
-}
-
-/// Gives the recording of a member's previous process a numbered name, because a member keeps only its latest few.
-fn archive(recording: &Path) -> io::Result<()> {
-    fs::create_dir_all(recording.parent().unwrap_or(recording))?;
-    let mut numbered = (1..).map(|number| recording.with_extension(format!("{number}.rec")));
-    match numbered.find(|path| !path.exists()) {
-        Some(archived) if recording.exists() => fs::rename(recording, archived),
-        _ => Ok(()),
     }
 }
 
@@ -377,15 +297,32 @@ impl Members {
 
     /// Prepares the process of a member that is down, with this release.
     pub(super) fn install(&mut self, slot: usize, release: Release) -> Result<(), HarnessError> {
+        let client_address = &self.slots[slot].client_address;
+        let mut process = self.prepare(slot, release, &self.data_dir(slot), client_address)?;
+        if let Some(recording) = self.settings.recording(&self.slots[slot].name) {
+            process.command().arg("--record").arg(recording);
+        }
+        self.slots[slot].release = release;
+        self.slots[slot].process = Some(process);
+        Ok(())
+    }
+
+    /// Prepares a process with the name, the peer address and the log of a slot's member.
+    pub(super) fn prepare(
+        &self,
+        slot: usize,
+        release: Release,
+        data_dir: &Path,
+        client_url: &str,
+    ) -> Result<Process, HarnessError> {
         let settings = &self.settings;
-        let slot = &mut self.slots[slot];
+        let slot = &self.slots[slot];
         let initial_cluster = match &slot.entrance {
             Entrance::Listed { cluster, .. } => cluster,
             Entrance::Spare { .. } => "",
         };
         let name = &slot.name;
-        let data_dir = &settings.out.join(&slot.name);
-        let flags = MemberFlags { name, client_url: &slot.client_address, initial_cluster, data_dir };
+        let flags = MemberFlags { name, client_url, initial_cluster, data_dir };
         let old = settings.old_release.as_ref().filter(|_| release == Release::Old);
         let mut process = Process::dkv(old.map_or(&settings.program, |old| &old.program), &flags);
         let command = process.command();
@@ -416,9 +353,6 @@ impl Members {
         if let Some(groups) = settings.shards {
             command.args(["--shards", &groups.to_string()]);
         }
-        if let Some(recording) = settings.recording(name) {
-            command.arg("--record").arg(recording);
-        }
         let log = settings.log(name);
         command
             .stderr(File::options().create(true).append(true).open(&log).map_err(HarnessError::write(&log))?);
@@ -433,9 +367,7 @@ impl Members {
         }
         // Ctrl-C must reach only the harness.
         command.process_group(0);
-        slot.release = release;
-        slot.process = Some(process);
-        Ok(())
+        Ok(process)
     }
 
     /// The slots that hold a member.
@@ -450,6 +382,18 @@ impl Members {
 
     pub(super) fn data_dir(&self, slot: usize) -> PathBuf {
         self.settings.out.join(&self.slots[slot].name)
+    }
+
+    pub(super) fn old_copy_dir(&self, slot: usize) -> PathBuf {
+        self.settings.out.join(format!("{}{OLD_COPY}", self.slots[slot].name))
+    }
+
+    pub(super) fn is_sharded(&self) -> bool {
+        self.settings.shards.is_some()
+    }
+
+    pub(super) fn uses_quic(&self) -> bool {
+        self.udp.is_some()
     }
 
     pub(super) fn engine(&self, slot: usize) -> EngineKind {

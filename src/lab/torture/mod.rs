@@ -14,6 +14,8 @@
 //!
 //! A sharded cluster gets another load and other checks, which are in [`shards`].
 //!
+//! Under the faults of [`overload`] and [`partial`], the cluster must go on to give [`service`].
+//!
 //! With [`spares`], the cluster must replace the members that die, and no others.
 //!
 //! [`regions`] takes whole regions away from one cluster, and [`linked`] tests the replication between several clusters.
@@ -30,6 +32,8 @@ mod clients;
 mod convergence;
 mod disk;
 mod error;
+mod files;
+mod held_lease;
 mod history;
 mod kind;
 mod lease_reads;
@@ -37,10 +41,13 @@ mod lines;
 mod linked;
 mod members;
 mod nemesis;
+mod outage;
 mod overload;
+mod partial;
 mod regions;
 mod report;
 mod requests;
+mod service;
 mod shards;
 mod single;
 mod snapshots;
@@ -115,7 +122,7 @@ pub(crate) struct Options {
     /// If the members use QUIC: the datagrams that are always lost, in permille.
     pub(crate) quic_loss: Option<u64>,
     pub(crate) clients: u16,
-    /// The faults to choose from. Empty means all.
+    /// The faults to choose from. Empty means the default ones.
     pub(crate) faults: Vec<Kind>,
     pub(crate) engines: Engines,
     pub(crate) snapshot_count: u64,
@@ -141,13 +148,15 @@ impl Options {
         self.nodes * self.links.len().max(1)
     }
 
-    /// The faults that were named, or else all that suit the run.
+    /// The faults that were named, or else the default ones that suit the run.
     fn kinds(&self, old_release: Option<&OldRelease>) -> Vec<Kind> {
         let mut kinds = self.faults.clone();
         if kinds.is_empty() {
             let has_regions = self.regions.is_some();
             let has_links = !self.links.is_empty();
             kinds.extend(<Kind as clap::ValueEnum>::value_variants());
+            // Each of these takes up to half a minute, and would crowd the others out of a short run.
+            kinds.retain(|kind| !kind.is_partial_failure());
             kinds.retain(|kind| old_release.is_none_or(|old| old.tolerates(*kind)));
             kinds.retain(|kind| *kind != Kind::InterruptCopy || self.engines.any_on_disk());
             kinds.retain(|kind| {
@@ -155,7 +164,7 @@ impl Options {
             });
             kinds.retain(|kind| self.shards.is_none() || !kind.needs_one_group());
             kinds.retain(|kind| *kind != Kind::Wipe || (self.shards.is_some() && self.nodes >= 3));
-            kinds.retain(|kind| *kind != Kind::ThinLinks || self.quic_loss.is_none());
+            kinds.retain(|kind| !kind.needs_tcp() || self.quic_loss.is_none());
             // The releases up to 0.1.2 may stop serving when they are slow.
             kinds.retain(|kind| old_release.is_none() || !kind.is_overload());
             kinds.retain(|kind| self.takeover_from.is_none() || kind.suits_takeover());
@@ -233,9 +242,9 @@ pub(crate) fn prepare_output(given: Option<PathBuf>, seed: u64) -> Result<PathBu
         if !history::is_history(&path.join(HISTORY)) {
             return Err(OutputError::NotEmpty { path });
         }
-        members::clear(&path);
+        files::clear(&path);
         takeover::clear(&path);
-        members::clear_recordings(&path);
+        files::clear_recordings(&path);
     }
     Ok(path)
 }
@@ -254,7 +263,7 @@ pub(crate) fn run(options: &Options) -> Result<Summary, HarnessError> {
     let report = options.out.join(REPORT);
     fs::write(&report, report::html(&run, &summary)).map_err(HarnessError::write(&report))?;
     if run.findings.is_empty() {
-        members::clear(&options.out);
+        files::clear(&options.out);
         takeover::clear(&options.out);
     }
     Ok(summary)

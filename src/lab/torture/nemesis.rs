@@ -198,6 +198,10 @@ impl Nemesis<'_> {
             Kind::SlowDisks => self.slow_down_disks().await,
             Kind::ThinLinks => self.thin_links().await,
             Kind::Burst => self.send_bursts().await,
+            Kind::BlackHole => self.swallow_bytes().await,
+            Kind::OneWayDials => self.fail_dials().await,
+            Kind::LargePackets => self.lose_large_packets().await,
+            Kind::UnevenShares => self.share_unevenly().await,
         }
     }
 

@@ -4,19 +4,16 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
-use super::churn::RETRY_PAUSE;
 use super::error::{ClusterError, Error, HarnessError};
 use super::nemesis::Nemesis;
 use super::requests::{endpoint, execute};
+use super::service::SERVICE_TIMEOUT;
 use super::thread::StoppedThread;
 use crate::core::raft::Bytes;
 use crate::lab::proxy::LinkFaults;
 use crate::sim::history::{Call, Step};
-
-/// How long a slow cluster may take to acknowledge a small write.
-const SERVICE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long a log thread runs between two stops. A sync on a healthy disk fits into that.
 const RUN_TIME: Duration = Duration::from_millis(30);
@@ -35,13 +32,17 @@ async fn slow_down_logs(processes: Vec<u32>, sync: Duration) -> Infallible {
     }
 }
 
+/// A write whose compare never holds. Its entry fills the log and the links, and changes nothing that the checks follow.
+pub(super) fn large_write(key: &str, value_bytes: usize) -> Call {
+    let key = Bytes::from(key.as_bytes());
+    let value = Bytes::from(vec![b'v'; value_bytes]);
+    let compares = vec![(key.clone(), Some(key.clone()))];
+    Call::Write { compares, then: vec![Step::Put(key, value)], otherwise: Vec::new() }
+}
+
 /// Sends all writes of a burst at once. Dropping the result cancels them.
 fn begin_burst(address: &str) -> JoinSet<()> {
-    // The compare never holds. The entries fill the log and the links, and change nothing that the checks follow.
-    let key = Bytes::from(&b"burst"[..]);
-    let value = Bytes::from(vec![b'v'; BURST_WRITE_BYTES]);
-    let compares = vec![(key.clone(), Some(key.clone()))];
-    let call = Call::Write { compares, then: vec![Step::Put(key, value)], otherwise: Vec::new() };
+    let call = large_write("burst", BURST_WRITE_BYTES);
     let channel = endpoint(address).connect_lazy();
     let write = |_| {
         let channel = channel.clone();
@@ -91,7 +92,7 @@ impl Nemesis<'_> {
         Ok(what)
     }
 
-    fn make_room_for_bursts(&self) -> Result<(), HarnessError> {
+    pub(super) fn make_room_for_bursts(&self) -> Result<(), HarnessError> {
         let Some(disk) = self.disk else { return Ok(()) };
         disk.grow_for_bursts().map_err(HarnessError::write(&disk.path))
     }
@@ -99,16 +100,7 @@ impl Nemesis<'_> {
     /// Lets a fault last for some election timeouts. Some member must then acknowledge a small write.
     async fn expect_service(&mut self, what: &str) -> Result<(), Error> {
         self.wait_for_elections().await?;
-        let deadline = Instant::now() + SERVICE_TIMEOUT;
-        loop {
-            let member = self.random_member();
-            let Err(last) = self.write_at(member).await else { return Ok(()) };
-            self.members.check()?;
-            if Instant::now() > deadline {
-                let fault = what.to_owned();
-                return Err(ClusterError::NoService { fault, timeout: SERVICE_TIMEOUT, last }.into());
-            }
-            sleep(RETRY_PAUSE).await;
-        }
+        let Err(last) = self.await_service(&self.members.occupied()).await? else { return Ok(()) };
+        Err(ClusterError::NoService { fault: what.to_owned(), timeout: SERVICE_TIMEOUT, last }.into())
     }
 }

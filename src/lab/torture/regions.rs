@@ -19,7 +19,7 @@ const MEMBERS_MAX: usize = 9;
 /// How long the surviving members may take to acknowledge a write each.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(30);
 
-const WRITE_TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const WRITE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The number of voters in each region. The regions are named `r1`, `r2` and so on.
 #[derive(Clone, Debug)]

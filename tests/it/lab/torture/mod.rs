@@ -261,6 +261,8 @@ fn a_harness_that_fails_says_so() {
         ("--faults flap", "the fault flap needs --spares"),
         ("--spares 1 --faults split", "the fault split cannot be used with --spares"),
         ("--spares 1 --nodes 2", "--spares needs at least 3 --nodes"),
+        ("--faults black-hole --peer-transport quic", "the fault black-hole needs --peer-transport tcp"),
+        ("--faults one-way-dials --nodes 2", "the fault one-way-dials needs at least three members"),
         ("--loss 5", "--loss needs --peer-transport quic"),
         ("--peer-transport quic --upgrade-from old", "release 0.1.0 has no QUIC"),
     ] {
