@@ -17,7 +17,7 @@ use serde::Serialize;
 
 use crate::cli::output::{FAILED, fail, fail_with_report, json, print};
 use crate::lab::bench::catch_up::{self, CatchUp};
-use crate::lab::bench::failover::{self, Failover};
+use crate::lab::bench::failover::{self, Comparison, Failover, Pauses};
 use crate::lab::bench::keys::{self, List};
 use crate::lab::bench::leases::{self, Leases};
 use crate::lab::bench::load::{self, Connections, Load, Measurement, Operation};
@@ -207,6 +207,9 @@ struct FailoverArguments {
     /// Number of leaders to kill
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..=1000))]
     rounds: u16,
+    /// First do the same to the etcd on the PATH, and print the ratios
+    #[arg(long)]
+    etcd: bool,
     #[command(flatten)]
     local: LocalArguments,
 }
@@ -397,15 +400,27 @@ async fn run_leases(arguments: &LeasesArguments) -> Result<String, Error> {
     ))
 }
 
-async fn run_failover(FailoverArguments { rounds, local }: &FailoverArguments) -> Result<String, Error> {
-    let result = failover::run(local.setup(), *rounds).await?;
+async fn run_failover(
+    FailoverArguments { rounds, etcd, local }: &FailoverArguments,
+) -> Result<String, Error> {
+    let result = failover::run(local.setup(), *rounds, *etcd).await?;
     if local.json {
         return Ok(json::line(&result));
     }
-    let Failover { rounds, min_s, median_s, max_s } = result;
-    Ok(format!(
-        "{rounds} leaders killed: the next put was committed after {median_s:.2} s (median), {min_s:.2} to {max_s:.2} s\n"
-    ))
+    let describe =
+        |Pauses { min_s, median_s, max_s }| format!("{median_s:.3} s (median), {min_s:.3} to {max_s:.3} s");
+    let Failover { rounds, dkv, comparison } = result;
+    let mut text = format!("{rounds} leaders killed: the next put was committed after {}\n", describe(dkv));
+    if let Some(Comparison { etcd_version, etcd, median_ratio, max_ratio, max_to_median_ratio }) = comparison
+    {
+        text += &format!(
+            "etcd {etcd_version}: {}\n\
+             dkv/etcd: median {median_ratio:.3}, slowest {max_ratio:.3}, dkv's slowest to etcd's median \
+             {max_to_median_ratio:.3}\n",
+            describe(etcd)
+        );
+    }
+    Ok(text)
 }
 
 async fn run_catch_up(arguments: &CatchUpArguments) -> Result<String, Error> {
