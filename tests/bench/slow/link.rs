@@ -2,10 +2,12 @@
 //!
 //! At each member, another client reads a key and keeps a short lease alive.
 
+use std::fmt;
 use std::process::Stdio;
 use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::cluster::{
@@ -23,6 +25,39 @@ const FAILED_PUT_PAUSE: Duration = Duration::from_millis(500);
 
 /// A lease whose client has given up needs this long to end.
 const EXPIRY_TIME: Duration = Duration::from_secs(2 * LEASE_SECONDS);
+
+/// The result of one run.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Outcome {
+    pub(crate) lost_leases: u64,
+    pub(crate) new_terms: u64,
+    pub(crate) slowest_read_s: f64,
+    pub(crate) puts: usize,
+}
+
+impl fmt::Display for Outcome {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Outcome { lost_leases, new_terms, slowest_read_s, puts } = self;
+        write!(f, "{lost_leases} leases lost, {new_terms} new terms, ")?;
+        write!(f, "slowest read {slowest_read_s:.2} s, {puts} large puts")
+    }
+}
+
+/// The totals and the extremes of several runs.
+pub(crate) fn summary(runs: &[Outcome]) -> String {
+    let total = |count: fn(&Outcome) -> u64| runs.iter().map(count).sum::<u64>();
+    let lost = total(|run| run.lost_leases);
+    let runs_with_loss = total(|run| u64::from(run.lost_leases > 0));
+    let new_terms = total(|run| run.new_terms);
+    let runs_with_election = total(|run| u64::from(run.new_terms > 0));
+    let slowest = runs.iter().map(|run| run.slowest_read_s).fold(0.0, f64::max);
+    let puts_min = runs.iter().map(|run| run.puts).min().unwrap_or_default();
+    let puts_max = runs.iter().map(|run| run.puts).max().unwrap_or_default();
+    format!(
+        "{lost} leases lost in {runs_with_loss} runs, {new_terms} new terms in {runs_with_election} runs, \
+         slowest read {slowest:.2} s, {puts_min} to {puts_max} large puts"
+    )
+}
 
 /// Slows the packets from and to the peer ports. Those of the clients are not slowed.
 fn limit_peer_traffic() -> Result<()> {
@@ -88,7 +123,7 @@ fn lost_leases() -> Result<u64> {
     Ok(u64::from(SIZE) - number(&owners, "count")?)
 }
 
-pub(crate) fn measure(mut cluster: Cluster, length: Duration) -> Result<String> {
+pub(crate) fn measure(mut cluster: Cluster, length: Duration) -> Result<Outcome> {
     hold_leases(&mut cluster)?;
     let first_term = highest_term()?;
 
@@ -100,8 +135,8 @@ pub(crate) fn measure(mut cluster: Cluster, length: Duration) -> Result<String> 
     run("tc", "qdisc del dev lo root")?;
 
     sleep(EXPIRY_TIME);
-    let lost = lost_leases()?;
+    let lost_leases = lost_leases()?;
     let new_terms = highest_term()? - first_term;
-    let slowest = reads.into_iter().max().unwrap_or_default().as_secs_f64();
-    Ok(format!("{lost} leases lost, {new_terms} new terms, slowest read {slowest:.2} s, {puts} large puts"))
+    let slowest_read_s = reads.into_iter().max().unwrap_or_default().as_secs_f64();
+    Ok(Outcome { lost_leases, new_terms, slowest_read_s, puts })
 }

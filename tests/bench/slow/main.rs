@@ -2,6 +2,7 @@
 //!
 //! ```sh
 //! cargo bench --profile dev --bench slow -- DKV disks link memory
+//! cargo bench --profile dev --bench slow -- DKV link --runs 30
 //! ```
 //!
 //! Each measurement starts three members on loopback. The benchmark runs in a network namespace of its own. It needs
@@ -28,12 +29,13 @@ mod kit {
 
 use std::env;
 use std::os::unix::process::CommandExt;
-use std::process::{Command, ExitCode};
+use std::process::{Command, ExitCode, Stdio};
 use std::time::Duration;
 
 use clap::{Parser, ValueEnum};
 
-use self::cluster::{Cluster, run};
+use self::cluster::{Cluster, in_parallel, run};
+use self::link::Outcome;
 use self::members::{LARGE_QUOTA, Result};
 
 /// This variable is set once the benchmark runs in its own network namespace.
@@ -52,6 +54,12 @@ struct Options {
     /// The length of a run on slow disks or the thin link.
     #[arg(long, default_value_t = 60)]
     seconds: u64,
+    /// How often dkv runs on the thin link. etcd runs once.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..))]
+    runs: u16,
+    /// How many of those runs go at once. Each has its own link, but they share the processors and the disk.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=16))]
+    jobs: u16,
     /// The memory limits, in MiB.
     #[arg(long, value_delimiter = ',', default_value = "256,512,2048")]
     limits: Vec<usize>,
@@ -67,6 +75,9 @@ struct Options {
 enum Part {
     Disks,
     Link,
+    /// One run of dkv for `link`, which prints its result as JSON.
+    #[value(hide = true)]
+    LinkRun,
     Memory,
 }
 
@@ -77,6 +88,27 @@ impl Options {
             "etcd" => Cluster::start("etcd", LARGE_QUOTA),
             _ => Cluster::start(&self.dkv, &format!("serve {dkv_flags}")),
         }
+    }
+
+    /// Runs dkv on the thin link in another process, which has its own network namespace.
+    fn run_on_link(&self, number: u16) -> Result<Outcome> {
+        let mut child = Command::new(env::current_exe()?);
+        child.args([&self.dkv, "link-run", "--seconds", &self.seconds.to_string()]);
+        let output = child.env_remove(OWN_NETWORK).stderr(Stdio::inherit()).output()?;
+        if !output.status.success() {
+            return Err(format!("run {number} has ended with {}", output.status).into());
+        }
+        let outcome = serde_json::from_slice(&output.stdout)?;
+        println!("40 Mbit/s, dkv, run {number}: {outcome}");
+        Ok(outcome)
+    }
+
+    fn repeat_on_link(&self) -> Result<Vec<Outcome>> {
+        let jobs = in_parallel(self.jobs, |job| {
+            let numbers = (job + 1..=self.runs).step_by(self.jobs.into());
+            Vec::from_iter(numbers.map(|number| self.run_on_link(number)))
+        });
+        jobs.into_iter().flatten().collect()
     }
 
     fn measure(&self, part: Part) -> Result<()> {
@@ -91,9 +123,13 @@ impl Options {
                 }
             }
             Part::Link => {
-                for system in ["dkv", "etcd"] {
-                    println!("40 Mbit/s, {system}: {}", link::measure(self.start(system, "")?, length)?);
-                }
+                let runs = self.repeat_on_link()?;
+                println!("40 Mbit/s, dkv, {} runs: {}", runs.len(), link::summary(&runs));
+                println!("40 Mbit/s, etcd: {}", link::measure(self.start("etcd", "")?, length)?);
+            }
+            Part::LinkRun => {
+                let outcome = link::measure(self.start("dkv", "")?, length)?;
+                println!("{}", serde_json::to_string(&outcome)?);
             }
             Part::Memory => {
                 for limit in &self.limits {
