@@ -135,6 +135,18 @@ fn storage_and_address_faults_are_injected_and_survived() {
 
 #[test]
 #[ignore = "gate"]
+fn a_majority_commits_under_partial_failures_of_the_network() {
+    for fault in ["black-hole", "one-way-dials", "large-packets"] {
+        let scratch = Scratch::new(fault);
+        let arguments = ["--seed", "1", "--minutes", "0.1", "--clients", "2", "--faults", fault];
+        let (status, summary) = torture(&scratch.join("out"), &arguments);
+        assert_eq!(status, Some(0), "{summary}");
+        assert!(summary["faults"][fault].as_u64() > Some(0), "{summary}");
+    }
+}
+
+#[test]
+#[ignore = "gate"]
 fn the_small_disk_holds_the_log_of_many_bursts() {
     let scratch = Scratch::new("torture-bursts");
     let flags = "--seed 1 --minutes 0.4 --clients 2 --faults burst,full-disk";
