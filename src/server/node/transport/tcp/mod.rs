@@ -1,7 +1,7 @@
 //! The network transport, over TCP or QUIC.
 //!
 //! Each member dials every peer once per lane, and sends on those connections. Only the reply to the handshake and
-//! [receipts](super::receipts) come back. A member whose dials fail asks the peer to open the connection. A request has a
+//! receipts come back. A member whose dials fail asks the peer to open the connection. A request has a
 //! connection of its own, with the same handshake. [`Links`] decides what carries a connection, and whether it is
 //! encrypted.
 
