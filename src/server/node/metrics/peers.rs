@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
 use std::time::Instant;
 
-use crate::core::host::Lag;
+pub(crate) use crate::core::host::Lag;
 use crate::core::raft::NodeId;
 
 #[derive(Debug, Default)]

@@ -8,11 +8,11 @@ use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::metrics::MetricType;
 
 use super::{Exporter, Labels, activity, member_label};
-use crate::core::host::Lag;
 use crate::core::kv::View;
 use crate::core::machine::{Meta, Tables};
 use crate::core::raft::NodeId;
 use crate::server::node::client::Client;
+use crate::server::node::metrics::peers::Lag;
 use crate::server::node::metrics::slowness::Part;
 use crate::server::node::quota::db_sizes;
 use crate::server::node::shards::Shards;
