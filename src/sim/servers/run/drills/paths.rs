@@ -11,7 +11,7 @@ use crate::core::host::lanes::Lane;
 use crate::core::raft::NodeId;
 use crate::core::state_machine;
 use crate::sim::cluster::links::Link;
-use crate::sim::servers::{Action, Call};
+use crate::sim::servers::{Action, Call, Situation};
 
 /// How long it may take until a write commits. One attempt may time out while connections and the leader are replaced.
 const RECOVERY: u64 = REQUEST_TIMEOUT + 5 * ELECTION;
@@ -106,6 +106,10 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
             paced.drill.send(leader, Call::Fill(LARGE_BYTES));
         }
         paced.expect_commits(Some(victim))?;
+        // Random faults seldom last long enough for this, so the drill counts it for the run.
+        if paced.drill.cluster.take_situations().contains(&Situation::SteppedDown) {
+            paced.drill.journal.count(Situation::SteppedDown, 1);
+        }
         if is_out {
             return Ok(());
         }
