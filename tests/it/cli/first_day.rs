@@ -76,16 +76,20 @@ fn a_member_that_its_peers_cannot_reach_is_told_so() {
     await_cluster([&a]);
     dkv.request(&a, "config set open-join on");
 
-    let replace = format!("--replace --join {seed} --initial-advertise-peer-urls {wrong_for_joiner}");
-    for (directory, flags, address) in
-        [("founder", &cluster, &wrong_for_founder), ("joiner", &replace, &wrong_for_joiner)]
-    {
+    let start = |directory: &str, flags: &str| {
         let clients = free_address();
         let listen = format!("--listen-peer-urls {} --listen-client-urls {clients}", free_address());
         let line = format!("serve --name c --data-dir {directory} {flags} {listen}");
         Member::spawn(&mut dkv.command(&line), &clients)
-            .await_log_parts(&["has received nothing from them", address]);
-    }
+    };
+    // A founder knows its peers, so it opens the connections for them. They report that their dials fail.
+    let mut founder = start("founder", &cluster);
+    founder.await_log("following leader");
+    dkv.await_log("a", &format!("cannot connect to peer {wrong_for_founder}"));
+    drop(founder);
+
+    let replace = format!("--replace --join {seed} --initial-advertise-peer-urls {wrong_for_joiner}");
+    start("joiner", &replace).await_log_parts(&["has received nothing from them", &wrong_for_joiner]);
     assert!(!dkv.log("a").contains("has received nothing"), "{}", dkv.log("a"));
 }
 
