@@ -71,7 +71,7 @@ mod tests {
         }
     }
 
-    /// A follower of an earlier release checks nothing, and a forward has room for more than an append.
+    /// A follower of an earlier release checks nothing, and a forward can hold more than an append.
     #[test]
     fn a_leader_refuses_an_oversized_forward_and_no_other() {
         let mut host = start(LEADER);

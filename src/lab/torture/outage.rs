@@ -121,7 +121,7 @@ impl Nemesis<'_> {
     pub(super) async fn end_outage(&mut self, outage: Option<Outage>) -> Result<(), Error> {
         let Some(Outage { slot, cause: Cause::OldCopy(mut copy), .. }) = outage else { return Ok(()) };
         if copy.process.try_wait().is_none() {
-            // Another fault could hide that the copy takes part.
+            // Another fault could hide that the copy counts in a quorum.
             self.proxy.heal();
             self.proxy.change(|from, _| from == slot, |faults| faults.dials = copy.dials);
             self.expect_no_quorum_with(slot).await?;

@@ -123,7 +123,7 @@ impl Client {
     }
 }
 
-/// Logs the size of an entry that was refused for it. A [`Failure`] has no room for the size, and a member's own work
+/// Logs the size of an entry that was refused for it. A [`Failure`] cannot carry the size, and a member's own work
 /// has no client to tell.
 fn warn_if_oversized(failure: Failure, entry_bytes: usize) {
     static WARNED_AT: Mutex<Option<Instant>> = Mutex::new(None);

@@ -5,7 +5,7 @@
 //! call back  u64 with all bits set: open a connection for me, because my dials fail
 //! ```
 //!
-//! [`Proof`](crate::core::host::proof::Proof) judges the receipts. They have timers of their own, so that a packet
+//! [`Proof`](crate::core::host::proof::Proof) checks the receipts. They have timers of their own, so that a packet
 //! costs only an addition at each end.
 
 use std::io;
