@@ -11,6 +11,9 @@
 //! sends it a small *complaint*. Either of the two may be at fault, so the leader transfers to a third voter. A follower
 //! that cannot reach that one either is at fault itself, and complains no more.
 //!
+//! A member that has given up the leadership declines transfers for a while. It makes an exception for a leader that
+//! complains of itself, because its disk is full or hangs.
+//!
 //! `H` holds the rules that a checker replaces to inject a bug.
 
 use alloc::collections::BTreeMap;
@@ -19,7 +22,7 @@ use core::time::Duration;
 use super::requests::{Caller, Operation};
 use super::{Delivery, Effect, Host, Output, Packet, ReplicaInput, Rules};
 use crate::core::raft::quorum::is_quorum;
-use crate::core::raft::{NodeId, RequestId, Timer};
+use crate::core::raft::{Bytes, Envelope, Message, NodeId, RequestId, Timer};
 use crate::core::replica::{self, Failure, Forward};
 
 /// For how many election timeouts a leader that has stepped down does not campaign. It has the longest log, and would
@@ -37,8 +40,10 @@ pub(super) const COMPLAINT: RequestId = RequestId(1);
 /// For how many election timeouts a follower that has complained to one leader complains to no other.
 const COMPLAINT_MEMORY_ELECTIONS: u32 = 600;
 
-/// How many election timeouts pass between two transfers for a complaint. Writes wait for one that fails.
-const TRANSFER_PAUSE_ELECTIONS: u32 = 30;
+/// How many election timeouts pass between two transfers for a complaint, and between two to the same voter. Writes wait
+/// for a transfer that fails.
+const TRANSFER_PAUSE_ELECTIONS: u32 = 2;
+const SUCCESSOR_PAUSE_ELECTIONS: u32 = 30;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Deliveries {
@@ -46,8 +51,8 @@ pub(super) struct Deliveries {
     of_peers: BTreeMap<NodeId, (Delivery, Duration)>,
     /// The leader that this member has complained to last, and when.
     complaint: Option<(NodeId, Duration)>,
-    /// Until when this member ignores complaints.
-    ignores_until: Duration,
+    /// When this member has recently tried to transfer to each voter because of a complaint.
+    successors: BTreeMap<NodeId, Duration>,
     /// Until when this member declines a transfer, and the factor of that time.
     declines: Option<(Duration, u32)>,
 }
@@ -121,15 +126,41 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             return;
         }
         self.deliveries.complaint = Some((leader, self.now));
-        let forward = Forward::Answer { request: COMPLAINT, outcome: Err(Failure::Lost) };
-        out.effects.push(Effect::Send(Packet::Forward { from: self.node().id(), to: leader, forward }));
+        self.send_complaint(leader, out);
     }
 
-    /// A follower's writes do not get through to this member.
+    /// Precedes a message that this member sends. If that hands over a leadership for which this member is unfit, any
+    /// successor is better than none.
+    pub(super) fn complain_if_unfit(&self, envelope: &Envelope<Bytes>, out: &mut Output) {
+        if matches!(envelope.message, Message::TimeoutNow) && self.is_unfit_to_lead() {
+            self.send_complaint(envelope.to, out);
+        }
+    }
+
+    fn send_complaint(&self, to: NodeId, out: &mut Output) {
+        let forward = Forward::Answer { request: COMPLAINT, outcome: Err(Failure::Lost) };
+        out.effects.push(Effect::Send(Packet::Forward { from: self.node().id(), to, forward }));
+    }
+
+    /// Takes a complaint of this member's leader or of a follower.
     pub(super) fn take_complaint(&mut self, from: NodeId, out: &mut Output) {
-        if self.now < self.deliveries.ignores_until || !self.node().configuration().is_voter(from) {
+        if self.node().leader() == Some(from) {
+            self.stop_declining();
+        } else if self.node().configuration().is_voter(from) {
+            self.transfer_for(from, out);
+        }
+    }
+
+    /// Transfers the leadership, because the writes of this voter do not get through.
+    fn transfer_for(&mut self, from: NodeId, out: &mut Output) {
+        let election = self.config.timeouts.election;
+        self.deliveries.successors.retain(|_, at| self.now < *at + SUCCESSOR_PAUSE_ELECTIONS * election);
+        let tried = &self.deliveries.successors;
+        let is_recent = |at: &Duration| self.now < *at + TRANSFER_PAUSE_ELECTIONS * election;
+        if tried.values().any(is_recent) || self.node().transferee().is_some() {
             return;
         }
+
         // Writes wait until the successor has every entry, so it must be one that gets them quickly.
         let node = self.node();
         // In an idle cluster the latest delay may be an old one.
@@ -138,11 +169,10 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             progress.is_some_and(|progress| progress.match_index == node.log().last().index)
         };
         let is_quick = |id: NodeId| has_all(id) || self.delay_of(id).is_zero();
-        let Some(successor) = self.replica.heir(|id| id != from && self.is_answering(id) && is_quick(id))
-        else {
-            return;
-        };
-        self.deliveries.ignores_until = self.now + TRANSFER_PAUSE_ELECTIONS * self.config.timeouts.election;
+        // A voter that has not taken over may have a hung disk, which nothing shows while it lacks no entry.
+        let is_candidate = |id: NodeId| id != from && !tried.contains_key(&id) && self.is_answering(id);
+        let Some(successor) = self.replica.heir(|id| is_candidate(id) && is_quick(id)) else { return };
+        self.deliveries.successors.insert(successor, self.now);
         self.submit(Caller::Nobody, Operation::Transfer(successor));
         self.begin_to_decline();
         out.effects.push(Effect::Complained(from));
@@ -187,8 +217,14 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         self.deliveries.declines = Some((until, factor));
     }
 
+    fn stop_declining(&mut self) {
+        if let Some((until, _)) = &mut self.deliveries.declines {
+            *until = self.now;
+        }
+    }
+
     /// Whether this member has recently given up the leadership for lost packets. An election may still choose it.
-    pub(super) fn declines_transfer(&self) -> bool {
+    pub(crate) fn declines_transfer(&self) -> bool {
         self.deliveries.declines.is_some_and(|(until, _)| self.now < until)
     }
 }

@@ -534,6 +534,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
                 continue;
             }
             self.note_pre_vote_response(envelope.to, &envelope.message);
+            self.complain_if_unfit(&envelope, out);
             let packet = Packet::Raft { envelope, chunk: None };
             if !self.must_yield(&packet) && !self.is_early_probe(&packet) {
                 self.send_or_hold(packet, may_announce, out);

@@ -51,6 +51,22 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Paced<'_, E, H, M> {
         let at = *self.drill.random.pick(&voters);
         self.retry(at, Call::Fill(LARGE_BYTES), ELECTION + 2)
     }
+
+    /// Repairs the paths of a member, and fills all other disks. It must take over, although it would decline a transfer.
+    fn expect_last_resort(&mut self, id: NodeId) -> Result {
+        self.network.narrow = None;
+        self.holds_within(RECOVERY, |_| false);
+        let leader = self.drill.leader()?;
+        let mut others = Vec::from_iter(self.drill.voters.iter().copied().filter(|other| *other != id));
+        // The leader must know of the other full disks when it chooses a successor.
+        others.sort_by_key(|other| *other == leader);
+        for other in others {
+            self.drill.perform(Action::DiskFull(other, true));
+            self.holds_within(ELECTION / 2, |_| false);
+        }
+        require!(self.drill.leader()? == id, "{id} has the only disk with space, and does not lead");
+        Ok(())
+    }
 }
 
 impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
@@ -128,6 +144,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
             paced.holds_within(4 * ELECTION, |_| false);
         }
         require!(paced.drill.leader()? != victim, "{victim} leads although it loses large packets");
-        paced.expect_elections(term, 1)
+        paced.expect_elections(term, 1)?;
+        paced.expect_last_resort(victim)
     }
 }
