@@ -125,7 +125,8 @@ pub(super) fn run<E: Flushable, H: Rules, M: state_machine::Rules>(
         last_ticket: FIRST_TICKET,
         outcomes: BTreeMap::new(),
     };
-    // This outlasts the timers that the run has left behind, such as the wait for a read lease after a restart.
+    drill.restart_declining_voters();
+    // This outlasts the other timers that the run has left behind, such as the wait for a read lease after a restart.
     drill.wait(REQUEST_TIMEOUT);
     let result = drill.settle().and_then(|()| steps(&mut drill));
 
@@ -356,6 +357,16 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
         change(self.cluster.settings_mut());
         members.into_iter().for_each(|id| self.start(id));
         self.settle()
+    }
+
+    /// A voter that has given up the leadership during the faults declines transfers for minutes, or until it restarts.
+    fn restart_declining_voters(&mut self) {
+        for id in self.voters.clone() {
+            if self.cluster.host(id).is_some_and(|host| host.declines_transfer()) {
+                self.perform(Action::Crash(id, usize::MAX));
+                self.start(id);
+            }
+        }
     }
 
     /// Revokes all leases, so that none expires during the drill.
