@@ -151,7 +151,8 @@ fn an_api_server_keeps_its_objects_through_growth_restarts_and_a_restore() {
     machines.restart_in_turn();
     let saved = add_and_check(&api, &mut created, "3-restarted");
 
-    machines.etcdctl(1, "get caught-up");
+    // The API server 1.34 panics if a restore takes this key away (Kubernetes issue 139252). The read also catches up.
+    eventually("the compactor's key", || !machines.etcdctl(1, "get compact_rev_key").trim().is_empty());
     machines.etcdctl(1, "snapshot save etcd.db");
     let status = parse(&machines.etcdutl("snapshot status etcd.db -w json"));
     assert!(status["revision"].as_u64() >= Some(saved), "{status}");
