@@ -186,7 +186,7 @@ pub static SCENARIOS: [Scenario; 59] = [
     },
     Scenario {
         name: "host-resign",
-        pinned: (1_152, 1_794),
+        pinned: (1_204, 1_887),
         reason: "a leader whose disk fills resigns while both members write",
         sequences: &[&[Now(DiskFull(A, true))], &[Now(Call(B, 1, Write))], &[Now(Call(A, 2, Write))]],
         witness: ("successor_serves", |state| state.cluster.leader() == Some(B) && state.has_succeeded(1)),
