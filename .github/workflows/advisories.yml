@@ -10,7 +10,7 @@ permissions:
 jobs:
   advisories:
     runs-on: ubuntu-latest
-    container: rust:1.95-bookworm
+    container: rust:1.100-bookworm
     timeout-minutes: 30
     steps:
       - uses: actions/checkout@v4

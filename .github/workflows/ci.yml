@@ -7,7 +7,7 @@ jobs:
     runs-on: ubuntu-latest
     # .ci/install needs Debian. Some tests mount file systems, trace processes or create network namespaces.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --init --privileged
     timeout-minutes: 60
     strategy:

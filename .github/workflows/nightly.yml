@@ -20,7 +20,7 @@ jobs:
     needs: seed
     runs-on: ubuntu-latest
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --init --privileged
     timeout-minutes: 360
     strategy:
@@ -47,7 +47,7 @@ jobs:
     if: ${{ !cancelled() }}
     runs-on: ubuntu-latest
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --init --privileged
     timeout-minutes: 60
     steps:
@@ -64,7 +64,7 @@ jobs:
     needs: seed
     runs-on: ubuntu-latest
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --init --privileged
     timeout-minutes: 360
     strategy:

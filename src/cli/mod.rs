@@ -45,7 +45,6 @@ use self::settings::Program;
 
 /// Runs the command that the process was started with. Under the name `etcd`, that is `dkv serve`. Under the name
 /// `etcdutl`, it checks and restores backups.
-#[must_use]
 pub fn run() -> ExitCode {
     let line: Vec<OsString> = std::env::args_os().collect();
     match &line[..] {

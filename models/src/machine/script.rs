@@ -226,7 +226,12 @@ pub(crate) fn command(text: &str, value: &str) -> Command {
         ["renew", ref ids @ ..] => Command::Renew(ids.iter().map(|id| lease(id)).collect()),
         ["expire", ref rest @ ..] => Command::Expire {
             term: if rest.contains(&"deposed") { Term(0) } else { TERM },
-            leases: rest.chunks_exact(3).map(|it| (lease(it[0]), Index(number(it[2])))).collect(),
+            leases: rest
+                .as_chunks()
+                .0
+                .iter()
+                .map(|[id, _, index]| (lease(id), Index(number(index))))
+                .collect(),
         },
         ["tick"] => Command::Tick(0),
         ["tick", count] => Command::Tick(number(count)),

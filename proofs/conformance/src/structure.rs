@@ -256,7 +256,7 @@ impl FactHashes {
     /// Hashes the true facts of a structure. The result does not depend on how many unused elements the sorts have.
     pub(crate) fn hash(&self, structure: &Structure) -> u64 {
         let mut hash = self.theory;
-        for (word, bits) in structure.0.iter().zip(self.bits.chunks_exact(64)) {
+        for (word, bits) in structure.0.iter().zip(self.bits.as_chunks::<64>().0) {
             let mut left = *word;
             while left != 0 {
                 hash = hash.wrapping_add(bits[left.trailing_zeros() as usize]);

@@ -100,7 +100,8 @@ pub(super) struct Keeper {
 impl Keeper {
     pub(super) async fn run(mut self) -> Infallible {
         let mut reported = Instant::now();
-        for round in 0.. {
+        let mut round: usize = 0;
+        loop {
             sleep(POLL).await;
             // Without spares, an operator may remove a member and add it again under its name.
             if self.slots[self.nodes..].iter().all(|slot| slot.stage() == Stage::Reserved) {
@@ -110,7 +111,8 @@ impl Keeper {
             let joined = self.slots.iter().filter(|slot| slot.stage() == Stage::Joined);
             let mut endpoints: Vec<_> = joined.map(|slot| slot.ports.client_address()).collect();
             // A member that answers may still be cut off from its leader.
-            let first = usize::checked_rem(round, endpoints.len()).unwrap_or_default();
+            let first = round.checked_rem(endpoints.len()).unwrap_or_default();
+            round = round.wrapping_add(1);
             endpoints.rotate_left(first);
             self.client.endpoints = endpoints;
             let outcome = self.reconcile().await;
@@ -121,7 +123,6 @@ impl Keeper {
             }
             reported = Instant::now();
         }
-        unreachable!("the rounds do not end")
     }
 
     fn send(&self, slot: &Slot, change: Change) {

@@ -61,7 +61,8 @@ impl Slots {
     }
 
     fn runs(&self) -> impl Iterator<Item = Range<u16>> {
-        self.edges.chunks_exact(2).map(|run| run[0]..run[1])
+        let (runs, _) = self.edges.as_chunks();
+        runs.iter().map(|&[start, end]| start..end)
     }
 
     /// The number of slots.

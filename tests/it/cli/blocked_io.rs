@@ -82,13 +82,14 @@ fn a_member_whose_recording_hangs_serves_and_stops() {
 fn sigterm_ends_a_member_whose_main_thread_hangs() {
     const ARGUMENTS: &str = "HANGING_MEMBER_ARGUMENTS";
     if let Ok(arguments) = env::var(ARGUMENTS) {
-        dkv::cli::serve_by::<Raft, Directory>(arguments.split(' ').map(Into::into).collect(), |_| {
+        let arguments = arguments.split(' ').map(Into::into).collect();
+        let status = dkv::cli::serve_by::<Raft, Directory>(arguments, |_| {
             println!("the disk hangs");
             loop {
                 thread::park();
             }
         });
-        return;
+        panic!("the member ended with {status:?} before it opened its disk");
     }
     let scratch = Scratch::new("stuck-start");
     let mut command = Command::new(env::current_exe().expect("the test has a path"));

@@ -123,7 +123,8 @@ impl<'a> Crate<'a> {
                 }
                 // A single word in lower case is most likely a variable or a field.
                 [word, next, ..] if *next == "::" || word.starts_with(char::is_uppercase) => {
-                    let length = 1 + 2 * rest[1..].chunks_exact(2).take_while(|pair| pair[0] == "::").count();
+                    let (pairs, _) = rest[1..].as_chunks::<2>();
+                    let length = 1 + 2 * pairs.iter().take_while(|pair| pair[0] == "::").count();
                     module.used.insert(rest[..length].iter().copied().step_by(2).collect());
                     &rest[length..]
                 }

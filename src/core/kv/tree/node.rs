@@ -68,7 +68,8 @@ impl Node {
             return at..at;
         }
         let head = head(key, prefix.len());
-        let line = LINE * heads.chunks_exact(LINE).filter(|line| line[LINE - 1] < head).count();
+        let (lines, _) = heads.as_chunks::<LINE>();
+        let line = LINE * lines.iter().filter(|line| line[LINE - 1] < head).count();
         let from = line + heads[line..].iter().take(LINE).filter(|other| **other < head).count();
         let count = heads[from..].iter().take_while(|other| **other == head).count();
         from..from + count

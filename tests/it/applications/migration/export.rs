@@ -68,11 +68,11 @@ fn write_randomly(server: &Server, random: &mut Random, steps: u64) {
 /// Whether a branch page of a snapshot has a branch page as its first child.
 fn has_two_branch_levels(snapshot: &Path) -> bool {
     let bytes = fs::read(snapshot).expect("the snapshot exists");
-    let pages = Vec::from_iter(bytes.chunks_exact(4096));
+    let (pages, _) = bytes.as_chunks::<4096>();
     let number =
         |page: &[u8], at: usize| u64::from_le_bytes(std::array::from_fn(|byte| page[at + byte])) as usize;
-    let is_branch = |id: usize| number(pages[id], 0) == id && pages[id][8..10] == [1, 0];
-    (0..pages.len()).any(|id| is_branch(id) && is_branch(number(pages[id], 24)))
+    let is_branch = |id: usize| number(&pages[id], 0) == id && pages[id][8..10] == [1, 0];
+    (0..pages.len()).any(|id| is_branch(id) && is_branch(number(&pages[id], 24)))
 }
 
 #[test]

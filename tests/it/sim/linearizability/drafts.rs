@@ -184,7 +184,7 @@ impl Draft {
 /// Falsifies the response. Returns `false` if the client gets no response.
 fn lie(lie: Lie, answer: &mut Return, call: &Call, values_read: &[Found]) -> bool {
     let shift = |number: &mut u64, by: i8| *number = number.saturating_add_signed(i64::from(by));
-    let found = answer.found.iter_mut().next().map(|(_, found)| found);
+    let found = answer.found.first_mut().map(|(_, found)| found);
     match (lie, found) {
         (Lie::NoResponse | Lie::NoEffect, _) => return false,
         (Lie::OtherValue(which), Some(found)) if !values_read.is_empty() => {

@@ -76,7 +76,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
             }
             3 => {
                 // Either the leader is full, or it has no quorum with space.
-                let spared = Some(leader).filter(|_| voters.len() > 1 && self.random.chance(500));
+                let spared = (voters.len() > 1 && self.random.chance(500)).then_some(leader);
                 let full = || voters.iter().filter(|id| Some(**id) != spared);
                 full().for_each(|id| self.perform(Action::DiskFull(*id, true)));
                 self.wait(3 * SECOND);

@@ -81,7 +81,9 @@ impl<T, const N: usize> Node<T, N> {
         // Both halves get new lists, so that neither keeps the memory of a full one.
         let half = N / 2;
         let mut right = Node::of(self.entries.split_off(half));
-        *self = Node::of(self.entries.drain(..).collect());
+        #[expect(clippy::drain_collect, reason = "`mem::take` would keep the memory of the full list")]
+        let left: Vec<_> = self.entries.drain(..).collect();
+        *self = Node::of(left);
         if at <= half {
             self.insert_with_room(at, key, value);
         } else {
