@@ -29,10 +29,8 @@ fn a_python_library_works() {
 #[test]
 #[ignore = "gate"]
 fn a_node_library_works() {
-    let Some(packages) = installed("node").filter(|_| has("node") && has("etcdctl")) else {
-        return;
-    };
+    let Some(packages) = installed("node").filter(|_| has("etcdctl")) else { return };
     let cluster = Cluster::start("node");
-    let mut node = isolated("node", cluster.directory());
+    let mut node = isolated(packages.join("bin/node"), cluster.directory());
     passes_all_checks(&cluster, node.env("NODE_PATH", packages.join("node_modules")), "etcd3_client.js");
 }
