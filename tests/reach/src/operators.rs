@@ -211,9 +211,9 @@ impl Visit<'_> for Finder<'_> {
 
     fn visit_generic_argument(&mut self, _: &syn::GenericArgument) {}
 
-    fn visit_arm(&mut self, arm: &syn::Arm) {
-        arm.guard.iter().for_each(|(_, guard)| self.force(guard, &[true, false]));
-        visit::visit_arm(self, arm);
+    fn visit_pat_guard(&mut self, pattern: &syn::PatGuard) {
+        self.force(&pattern.guard, &[true, false]);
+        visit::visit_pat_guard(self, pattern);
     }
 
     fn visit_stmt(&mut self, statement: &Stmt) {

@@ -63,6 +63,6 @@ pub(crate) fn is_conditional(attributes: &[Attribute]) -> bool {
 }
 
 pub(crate) fn is_printing(item: &ItemImpl) -> bool {
-    let name = item.trait_.as_ref().and_then(|(_, path, _)| path.segments.last());
+    let name = item.trait_.as_ref().and_then(|(path, _)| path.segments.last());
     name.is_some_and(|name| name.ident == "Display" || name.ident == "Debug")
 }
