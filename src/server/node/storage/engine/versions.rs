@@ -13,7 +13,7 @@
 //! * Every ingestion after a view has a sequence number of at least the view's.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File};
+use std::fs;
 use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -149,10 +149,6 @@ impl Versions {
         let ingested = self.write_files(|| {
             let mut ingestion = self.tree.ingestion()?;
             fill(&mut ingestion)?;
-            // The library syncs the directory of a new table, but not that of a new blob file. All of them exist by now.
-            if self.tree.tree_config().kv_separation_opts.is_some() {
-                File::open(self.path().join(BLOBS_FOLDER))?.sync_all()?;
-            }
             // An open view is ahead of the counter, and would see an ingestion with a lower number than its own.
             if let Some(newest) = self.views().keys().next_back() {
                 self.next.fetch_max(*newest);
