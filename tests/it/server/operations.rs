@@ -320,3 +320,23 @@ fn a_member_tells_how_it_is_and_names_each_request() {
     let elsewhere = dkv(&["get", "a", "--endpoints", &monitoring]).output().expect("the program exists");
     assert!(!elsewhere.status.success(), "the metrics port must not serve keys: {elsewhere:?}");
 }
+
+#[test]
+fn an_idle_member_returns_freed_memory() {
+    const VALUES: u64 = 48;
+    let member = Member::in_memory("");
+    let resident_megabytes = || member.metric("process_resident_memory_bytes") / 1_000_000;
+    let empty = resident_megabytes();
+    for key in 0..VALUES {
+        member.put_large(&format!("large/{key}"));
+    }
+    assert!(resident_megabytes() >= empty + VALUES);
+
+    member.request(&["del", "large/", "--prefix"]);
+    member.request(&["compact", &(VALUES + 2).to_string()]);
+    member.request(&["defrag"]);
+    eventually("the return of the memory", || match resident_megabytes() {
+        now if now < empty + VALUES / 2 => Ok(()),
+        now => Err(format!("the member uses {now} MB, and used {empty} MB when it was empty")),
+    });
+}

@@ -1,5 +1,6 @@
 //! `dkv serve`: parses the settings of one member, and runs it with [`crate::server::embed`] on the main thread.
 
+mod allocator;
 pub(in crate::cli) mod help;
 mod kubernetes;
 mod statefulset;
@@ -110,9 +111,10 @@ where
         tracing::warn!("{warning}");
     }
     notices.warnings.iter().chain(&plan.warnings).for_each(|warning| tracing::warn!("{warning}"));
-    // With huge pages, memory that the allocator reuses is zeroed 2 MiB at a time (decision 0022).
-    #[cfg(target_os = "linux")]
-    nix::sys::prctl::set_thp_disable(true).ok();
+    allocator::disable_huge_pages();
+    if let Err(error) = allocator::return_freed_memory() {
+        return fail(FAILED, &format_args!("cannot start the thread that returns freed memory: {error}"));
+    }
     let outcome = runtime::new().map_err(ServeError::Runtime).and_then(|runtime| {
         let signals =
             Signals::install(until_input_ends, may_stop(pod.clone()), plan.stop_time(), logger.clone())

@@ -7,7 +7,6 @@
 //!               │  │       └──► flusher ──► store     for an engine on disk
 //!               │  ├──── copier                       a copy of the leader's store
 //!               │  └──── snapshot_worker              snapshot files
-//!               │           └──► memory                returns freed memory
 //!               ├──► recorder                         the replica's inputs, if asked for
 //!               └──► transport                        packets to peers
 //! ```
@@ -25,7 +24,6 @@ pub(crate) mod driver;
 mod flusher;
 pub(super) mod guard;
 mod log_writer;
-mod memory;
 mod snapshot_worker;
 mod timers;
 mod workers;

@@ -45,18 +45,12 @@ pub(super) fn run<D: Disk>(
     is_on_disk: bool,
     mut jobs: Receiver<Job>,
     to_driver: &Sender<Input>,
-    to_memory: &Sender<()>,
     activity: &Activity,
 ) -> io::Result<()> {
     let mut worker = Worker { files, is_on_disk, verified: None };
     let mut batch = Vec::new();
     while block_on(jobs.take(&mut batch)).is_ok() {
         for job in batch.drain(..) {
-            if let Job::RemoveBefore(_) = job {
-                // A newer snapshot lets the log drop entries from memory. The queue is full if a signal already waits.
-                to_memory.push(()).ok();
-            }
-
             let begun = Instant::now();
             let report = worker.work(job)?;
             match report {

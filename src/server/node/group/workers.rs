@@ -2,7 +2,7 @@
 //!
 //! Nothing tells a thread to stop. It ends when all senders to its queue are gone, and so drops its own senders. A stop
 //! thus spreads from the event loop: through the log writer to the preallocator, and through the apply thread to the
-//! flusher, the snapshot worker and the memory thread. A sender that is kept anywhere else makes a stop hang.
+//! flusher and the snapshot worker. A sender that is kept anywhere else makes a stop hang.
 //!
 //! A *pulse* shows the event loop whether a worker thread makes progress.
 
@@ -13,7 +13,7 @@ use super::apply::{Applier, FromCopier, StoreChannels};
 use super::flusher::{self, Flusher};
 use super::guard::Guard;
 use super::timers::TimerFile;
-use super::{UNBOUNDED, WAITING_REQUESTS_MAX, copier, log_writer, memory, snapshot_worker};
+use super::{UNBOUNDED, WAITING_REQUESTS_MAX, copier, log_writer, snapshot_worker};
 use crate::core::apply::ApplyLoop;
 use crate::core::checkpoint::FlushId;
 use crate::core::host::metadata::Roster;
@@ -93,8 +93,7 @@ pub(super) fn start<D: Disk<File: Send> + Send + Sync + 'static>(
     let (to_preallocator, has_space) = start_preallocator(&directory, settings.segment_bytes, process)?;
     let to_log = start_log_writer(wal, to_driver.clone(), to_preallocator, log_pulse, process)?;
 
-    let to_memory = start_memory_thread(process)?;
-    let to_snapshots = start_snapshot_worker(worker_files, extras, to_driver.clone(), to_memory, process)?;
+    let to_snapshots = start_snapshot_worker(worker_files, extras, to_driver.clone(), process)?;
 
     let source = Arc::<Source>::default();
     let flusher = start_flusher(writer, &stores, &source, process)?;
@@ -194,30 +193,19 @@ fn start_log_writer<D: Disk<File: Send> + Send + Sync + 'static>(
     Ok(to_log)
 }
 
-/// Starts the thread that makes the allocator return the memory of a purged log.
-fn start_memory_thread(process: &Process) -> io::Result<Sender<()>> {
-    let (to_memory, from_snapshots) = queue(1);
-    process.spawn("memory", move || {
-        memory::run(from_snapshots);
-        Ok(())
-    })?;
-    Ok(to_memory)
-}
-
 /// Starts the thread that writes, sends, receives and removes snapshot files. Its jobs come from the event loop and
 /// from the apply thread.
 fn start_snapshot_worker<D: Disk<File: Send> + Send + Sync + 'static>(
     files: Snapshots<Arc<D>>,
     extras: &Extras,
     to_driver: Sender<Input>,
-    to_memory: Sender<()>,
     process: &Process,
 ) -> io::Result<Sender<snapshot_worker::Job>> {
     let (to_snapshots, jobs) = queue(UNBOUNDED);
     let is_on_disk = extras.engine.is_on_disk();
     let metrics = Arc::clone(&process.metrics);
     process.spawn("snapshots", move || {
-        Ok(snapshot_worker::run(files, is_on_disk, jobs, &to_driver, &to_memory, &metrics.activity)?)
+        Ok(snapshot_worker::run(files, is_on_disk, jobs, &to_driver, &metrics.activity)?)
     })?;
     Ok(to_snapshots)
 }

@@ -50,7 +50,7 @@ struct Victim {
 
 /// One victim for each kind of worker that every member has.
 fn victims() -> Vec<Victim> {
-    let threads = "worker- log apply flush copy snapshots preallocator admission timers directory memory watch audit \
+    let threads = "worker- log apply flush copy snapshots preallocator admission timers directory watch audit \
                    certificates expiry digest recorder";
     let mut victims = Vec::from_iter(threads.split(' ').map(at_its_start));
     victims.push(Victim { thread: "flush", message: "rewrote the store", part: Part::Thread });
@@ -161,7 +161,7 @@ fn set_up_own_process() -> Option<(String, String, usize)> {
 #[test]
 fn serve_exits_when_any_worker_panics() {
     let mut victims = victims();
-    victims.extend(["stderr", "signals"].map(at_its_start));
+    victims.extend(["stderr", "signals", "memory"].map(at_its_start));
     let Some((clients, peers, number)) = set_up_own_process() else {
         let scratch = Scratch::new("panics-serve");
         make_certificates(scratch.path());
