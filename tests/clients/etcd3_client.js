@@ -1,6 +1,6 @@
 // Uses a cluster through etcd3 from npm.
 //
-// Usage: node etcd3_client.js HOST:PORT, in a directory with the `certs` of `dkv cert`.
+// Usage: MEMBER=NAME node etcd3_client.js HOST:PORT, in a directory with the `certs` of `dkv cert`.
 // tests/it/applications/libraries.rs runs it, and stops it if it waits too long.
 
 const assert = require('node:assert/strict');
@@ -86,6 +86,8 @@ async function main() {
       certChain: readFileSync('certs/client.crt'),
       privateKey: readFileSync('certs/client.key'),
     },
+    // grpc-js would send the IP address as the TLS server name, which Node.js refuses to do.
+    grpcOptions: { 'grpc.ssl_target_name_override': process.env.MEMBER },
   });
   for (const check of [history, transaction, watch, lease, lock]) {
     await check(etcd);

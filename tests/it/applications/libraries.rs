@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use super::cluster::Cluster;
+use super::cluster::{Cluster, NAMES};
 use crate::kit::programs::{has, installed};
 use crate::kit::{Process, isolated};
 
@@ -11,6 +11,7 @@ use crate::kit::{Process, isolated};
 fn passes_all_checks(cluster: &Cluster, interpreter: &mut Command, program: &str) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/clients").join(program);
     let follower = (cluster.leader() + 1) % 3;
+    interpreter.env("MEMBER", NAMES[follower]);
     let mut client = Process::start(program, interpreter.arg(path).arg(cluster.endpoint(follower)));
     assert!(client.wait().success(), "{program} failed");
     let checks = ["history", "transaction", "watch", "lease", "lock"];
