@@ -81,6 +81,8 @@ pub enum Call {
     LeaderRegion(Option<u64>),
     /// Set `read-lease` to this many milliseconds. Time must then advance by [`Pass`](super::Action::Pass).
     ReadLease(u32),
+    /// Like `Write`, on the key of `Fill`. The response carries the previous value.
+    Swap,
 }
 
 /// The lease that the request with this ticket grants.
@@ -113,6 +115,7 @@ impl Call {
                 let value = format!("{ticket:<width$}", width = bytes as usize);
                 command(kv::Command::new(kv::Op::Put(Put::new("8", value.as_str()))).into())
             }
+            Call::Swap => command(Command::Put(Put { prev_kv: true, ..put(8) })),
             Call::Clear => {
                 let keys = KeyRange::Between("0".into(), "4".into());
                 command(kv::Command::new(kv::Op::Del(Delete::new(keys))).into())

@@ -6,8 +6,10 @@ use alloc::vec::Vec;
 use super::paced::{ELECTION, LARGE_BYTES, Paced, REQUEST_TIMEOUT, SECOND};
 use super::{Drill, Result};
 use crate::core::apply::Flushable;
+use crate::core::codec::limits::ENTRY_BYTES_MAX;
 use crate::core::host::Rules;
 use crate::core::host::lanes::Lane;
+use crate::core::host::oversized::OVERSIZED;
 use crate::core::raft::NodeId;
 use crate::core::state_machine;
 use crate::sim::cluster::links::Link;
@@ -15,6 +17,9 @@ use crate::sim::servers::{Action, Call, Situation};
 
 /// How long it may take until a write commits. One attempt may time out while connections and the leader are replaced.
 const RECOVERY: u64 = REQUEST_TIMEOUT + 5 * ELECTION;
+
+/// A response with a value of this size takes the bulk lane.
+const BULK_BYTES: u64 = (1 << 20) + 1;
 
 /// How many terms the replacement of one leader may take.
 const SPLIT_VOTES_MAX: u64 = 3;
@@ -50,6 +55,35 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Paced<'_, E, H, M> {
         }
         let at = *self.drill.random.pick(&voters);
         self.retry(at, Call::Fill(LARGE_BYTES), ELECTION + 2)
+    }
+
+    /// Requires a follower to get a response over each lane, and every member to refuse what no packet can hold.
+    fn expect_any_size(&mut self) -> Result {
+        let (leader, follower) = self.drill.leader_and_follower()?;
+        for value_bytes in [1, LARGE_BYTES, BULK_BYTES] {
+            self.retry(leader, Call::Resize(value_bytes), ELECTION)?;
+            self.retry(follower, Call::Swap, ELECTION)?;
+        }
+        let at = self.drill.any_voter();
+        self.drill.expect(at, Call::Resize(ENTRY_BYTES_MAX as u64), 0, Err(OVERSIZED))?;
+        self.retry(at, Call::Write, ELECTION)
+    }
+
+    /// Makes the dials of a member fail in both directions. The others must commit without it, and it must take part
+    /// again once dials succeed.
+    fn expect_return_from_outage(&mut self, id: NodeId) -> Result {
+        for (from, to) in self.links_from(id) {
+            self.block_dials((from, to));
+            self.block_dials((to, from));
+        }
+        self.expect_commits(Some(id))?;
+        // By now every lane of the member counts as blocked.
+        self.holds_within(3 * ELECTION, |_| false);
+
+        let term = self.term();
+        self.network.undialable.clear();
+        self.expect_commits(None)?;
+        self.expect_elections(term, 0)
     }
 
     /// Repairs the paths of a member, and fills all other disks. It must take over, although it would decline a transfer.
@@ -100,7 +134,12 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
             paced.block_dials(if is_outgoing { (from, to) } else { (to, from) });
         }
         paced.expect_commits(is_out.then_some(other))?;
-        if is_out { Ok(()) } else { paced.expect_elections(term, 0) }
+        if is_out {
+            return Ok(());
+        }
+        paced.expect_any_size()?;
+        paced.expect_elections(term, 0)?;
+        paced.expect_return_from_outage(victim)
     }
 
     /// The paths of a member lose large packets. If it leads, it must make way for the others.
