@@ -1,9 +1,10 @@
 //! Drills in which the store reaches a quota, or the limit on its history.
 
 use alloc::vec::Vec;
+use core::time::Duration;
 
 use super::memory::lift_limits;
-use super::{Drill, ELECTION, Result, SECOND};
+use super::{Drill, ELECTION, REQUEST_TIMEOUT, Result, SECOND};
 use crate::core::apply::Flushable;
 use crate::core::host::metadata::Capacity;
 use crate::core::host::{Keep, Retention, Rules};
@@ -13,7 +14,7 @@ use crate::core::replica::Failure;
 use crate::core::state_machine;
 use crate::sim::servers::engine::IN_MEMORY;
 use crate::sim::servers::run::plan::QUOTA_BYTES;
-use crate::sim::servers::{Action, Call, Situation};
+use crate::sim::servers::{Action, Call, Interval, Situation};
 
 impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
     /// Restarts all members without history, and with this retention.
@@ -162,6 +163,27 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
         self.wait(ELECTION);
         let history_bytes = self.usage()?.history_bytes;
         require!(history_bytes <= LIMIT_BYTES + 800, "a queue keeps {history_bytes} bytes of history");
+        self.expect_delete_to_age(DELETED_BYTES)
+    }
+
+    /// The history of a large delete stays for one day, and is gone after two.
+    fn expect_delete_to_age(&mut self, deleted_bytes: u64) -> Result {
+        const DAY: Duration = Duration::from_secs(24 * 3600);
+        self.call(self.leader()?, Call::Fill(deleted_bytes))?;
+        self.wait(2);
+        let before = self.revision();
+        self.call(self.leader()?, Call::Fill(1))?;
+        self.wait(2);
+        for (days, is_kept) in [(1, true), (2, false)] {
+            self.perform(Action::Pass(Interval::new(DAY, 0, 0)));
+            self.wait(REQUEST_TIMEOUT);
+            self.settle()?;
+            let compacted = self.compacted();
+            require!(
+                (compacted <= before) == is_kept,
+                "{days} days after a delete at {before:?}, the history begins at {compacted:?}"
+            );
+        }
         Ok(())
     }
 }
