@@ -123,6 +123,9 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
         const SMALL: u64 = 1500;
         self.revoke_leases()?;
         self.compact()?;
+        // A compaction keeps what its own revision has deleted. That may be most of a small store.
+        self.call(self.leader()?, Call::Resize(0))?;
+        self.compact()?;
         let at = self.any_voter();
         // A member that starts takes the size of its snapshot for that of its store.
         self.expect(at, Call::Defragment, 2 * REQUEST_TIMEOUT, Ok(Reply::Done))?;
