@@ -341,8 +341,13 @@ impl<R: Rules> Driver<R> {
         // The machine may have been suspended, which only the host's clock counts.
         self.clock.align();
 
-        let mut are_stuck: [bool; Thread::ALL.len()] =
-            std::array::from_fn(|at| self.channels.pulses[at].is_stuck(&mut self.samples[at]));
+        // The log's thread may hang before it takes a write, as on a page that the disk does not bring back. The other
+        // threads may leave their work waiting for good reasons.
+        let has_writes = self.host.replica().node().outstanding_writes() > 0;
+        let mut are_stuck: [bool; Thread::ALL.len()] = std::array::from_fn(|at| {
+            let has_work = has_writes && at == Thread::Log as usize;
+            self.channels.pulses[at].is_stuck_with(has_work, &mut self.samples[at])
+        });
         // An idle member writes only to admit a peer. If that write hangs, so would the log's.
         are_stuck[Thread::Log as usize] |= self.channels.admission_pulse.is_stuck(&mut self.admission_sample);
         // The host has no name for the threads that write a store, so they count as the snapshot worker.

@@ -45,7 +45,12 @@ impl Pulse {
 
     /// Whether the thread has been busy without progress since the `previous` sample, which this updates.
     pub(crate) fn is_stuck(&self, previous: &mut Option<u64>) -> bool {
-        if self.busy.load(Ordering::Relaxed) == 0 {
+        self.is_stuck_with(false, previous)
+    }
+
+    /// Like [`Pulse::is_stuck`]. If `has_work` says that work waits for the thread, it counts as busy before it begins.
+    pub(crate) fn is_stuck_with(&self, has_work: bool, previous: &mut Option<u64>) -> bool {
+        if !has_work && self.busy.load(Ordering::Relaxed) == 0 {
             *previous = None;
             return false;
         }

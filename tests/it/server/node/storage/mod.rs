@@ -8,3 +8,4 @@ mod lost_directory;
 mod power_cuts;
 mod reclaimed_space;
 mod snapshot_failures;
+mod stopped_log;
