@@ -256,11 +256,17 @@ const READS: [&str; 18] = [
 /// How long a member has to answer a probe before the next member is tried.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Whether a member answers at all. Connecting does not show this: the kernel accepts connections for a
-/// paused process.
-async fn responds(channel: Channel, limit: Duration) -> bool {
-    let probe = call::<_, StatusResponse>(channel, method::maintenance::STATUS, StatusRequest::default());
-    timeout(limit, probe).await.is_ok()
+/// Checks that a member answers at all, even with an error. Connecting does not show this: the kernel accepts
+/// connections for a process that is paused, or has been killed a moment ago.
+async fn probe(members: &Endpoints, channel: Channel, limit: Duration) -> Result<(), Unreachable> {
+    let status = call::<_, StatusResponse>(channel, method::maintenance::STATUS, StatusRequest::default());
+    let answer = timeout(limit, status).await.map_err(|_| Unreachable::Timeout)?;
+    match answer.map_err(|status| members.failed(status)) {
+        Err(ClientError::Transport { may_need_certificate, .. }) => {
+            Err(Unreachable::Closed { may_need_certificate })
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Connects to the endpoints in order, and skips the unreachable ones.
@@ -300,19 +306,22 @@ impl<'a> Reachable<'a> {
     pub(crate) async fn next(&mut self) -> Result<(&'a String, Connection), ClientError> {
         while let Some(address) = self.remaining.next() {
             let endpoint = self.members.endpoint(address)?.connect_timeout(CONNECT_TIMEOUT);
-            // `connect_timeout` does not cover the TLS handshake.
-            match timeout(self.share(CONNECT_TIMEOUT), endpoint.connect()).await {
-                Ok(Ok(channel))
-                    if self.remaining.len() == 0
-                        || responds(channel.clone(), self.share(RESPONSE_TIMEOUT)).await =>
-                {
-                    return Ok((address, self.members.login.over(address, channel)));
-                }
-                Ok(Ok(_)) | Err(_) => self.skip(address),
-                Ok(Err(error)) => self.skipped.push((address.clone(), error.into())),
+            match self.connect(endpoint).await {
+                Ok(channel) => return Ok((address, self.members.login.over(address, channel))),
+                Err(reason) => self.skipped.push((address.clone(), reason)),
             }
         }
         Err(ClientError::Unreachable(std::mem::take(&mut self.skipped)))
+    }
+
+    async fn connect(&self, endpoint: Endpoint) -> Result<Channel, Unreachable> {
+        // `connect_timeout` does not cover the TLS handshake.
+        let connected = timeout(self.share(CONNECT_TIMEOUT), endpoint.connect()).await;
+        let channel = connected.map_err(|_| Unreachable::Timeout)??;
+        if self.remaining.len() > 0 {
+            probe(self.members, channel.clone(), self.share(RESPONSE_TIMEOUT)).await?;
+        }
+        Ok(channel)
     }
 
     /// Records that a member timed out.

@@ -6,13 +6,15 @@ use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
+use std::thread;
 
 use nix::pty::openpty;
 use nix::sys::termios::{LocalFlags, tcgetattr};
 
 use super::{Node, dkv, words};
 use crate::kit::{
-    Process, Scratch, eventually, free_address, make_certificates, output, parse, printed, succeed,
+    self, Member, Process, Scratch, eventually, free_address, make_certificates, output, parse, printed,
+    succeed,
 };
 
 /// A command line that may start with variables. Its contexts are in `home`.
@@ -192,4 +194,19 @@ fn a_wrong_port_or_file_and_a_time_limit_are_named() {
     expect(home, &format!("--command-timeout 1s put k v --endpoints {silent}"), 1, "within 1 s:");
     node.refuses("get k --command-timeout 0s", "from 1ms");
     expect(home, "version", 0, env!("CARGO_PKG_VERSION"));
+}
+
+/// The kernel still accepts connections for a member that has just been killed.
+#[test]
+fn a_command_skips_an_endpoint_that_closes_its_connections() {
+    let member = Member::in_memory("");
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
+    let closing = listener.local_addr().expect("it listens").to_string();
+    thread::spawn(move || {
+        listener.incoming().flatten().for_each(|mut stream| drop(stream.read(&mut [0; 4096])))
+    });
+
+    let endpoints = format!("{closing},{}", member.address);
+    assert_eq!(succeed(&mut kit::dkv(&["put", "key", "value", "--endpoints", &endpoints])), "OK\n");
+    assert_eq!(succeed(&mut kit::dkv(&["get", "key", "--endpoints", &endpoints])), "key\nvalue\n");
 }
