@@ -125,6 +125,10 @@ impl Pods {
             (_, Some(secret)) => self.get(&format!("{NAMESPACE}/secrets/{secret}"))?,
             _ => panic!("unexpected volume {volume}"),
         };
+        // Kubernetes starts no pod on a claim that is being deleted.
+        if object["metadata"]["deletionTimestamp"].is_string() {
+            return Err(format!("{volume} is being deleted"));
+        }
         let directory = self.home().join(text(&object["metadata"]["uid"]));
         if fs::create_dir(&directory).is_ok() {
             if object["kind"] == "PersistentVolumeClaim" {
