@@ -66,7 +66,10 @@ fn main() -> Result<(), Box<dyn Error>> {
     }
     fs::write(output.join("mod.rs"), modules)?;
     fs::write(output.join("method.rs"), method_paths(&files))?;
-    fs::write(output.join("descriptors.bin"), descriptors(&files)?)?;
+    let served = files.iter().filter(|file| GATEWAY_PACKAGES.contains(&file.package()));
+    fs::write(output.join("descriptors.bin"), descriptors(served)?)?;
+    // Only the tests read this file. They generate messages for every service from it.
+    fs::write(output.join("all_descriptors.bin"), descriptors(files.iter().filter(|file| is_local(file)))?)?;
     let rustfmt = Command::new("rustfmt").args(["--edition", "2024"]).arg(output.join("mod.rs")).status()?;
     if rustfmt.success() { Ok(()) } else { Err("rustfmt failed".into()) }
 }
@@ -155,12 +158,8 @@ fn method_paths(files: &[FileDescriptorProto]) -> String {
     code
 }
 
-/// The encoded `FileDescriptorSet` for the gateway.
-fn descriptors(files: &[FileDescriptorProto]) -> Result<Vec<u8>, protox::Error> {
-    let served = files.iter().filter(|file| GATEWAY_PACKAGES.contains(&file.package()));
+/// The encoded `FileDescriptorSet` of these files and their imports.
+fn descriptors<'a>(files: impl Iterator<Item = &'a FileDescriptorProto>) -> Result<Vec<u8>, protox::Error> {
     let mut compiler = protox::Compiler::new([SOURCES])?;
-    Ok(compiler
-        .include_imports(true)
-        .open_files(served.map(|file| file.name()))?
-        .encode_file_descriptor_set())
+    Ok(compiler.include_imports(true).open_files(files.map(|file| file.name()))?.encode_file_descriptor_set())
 }

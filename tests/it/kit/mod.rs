@@ -36,6 +36,7 @@ pub(crate) mod etcd;
 pub(crate) mod etcd_link;
 mod faults;
 pub(crate) mod gateway;
+pub(crate) mod generated;
 pub(crate) mod grpc;
 mod guard;
 mod http;
