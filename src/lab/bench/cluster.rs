@@ -206,7 +206,7 @@ impl Cluster {
     /// Opens a new connection to a member.
     pub(super) async fn connect(&self, member: usize) -> Result<Channel, Error> {
         let address = &self.addresses[member];
-        let channel = self.endpoints().endpoint(address)?.tcp_nodelay(true).connect().await;
+        let channel = self.endpoints().endpoint(address)?.connect().await;
         channel.map_err(|_| Error::Unreachable { addresses: vec![address.clone()] })
     }
 

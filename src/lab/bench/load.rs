@@ -271,7 +271,7 @@ impl Clients {
             if unreachable.contains(address) {
                 continue;
             }
-            match timeout(request_timeout(), endpoint.tcp_nodelay(true).connect()).await {
+            match timeout(request_timeout(), endpoint.connect()).await {
                 Ok(Ok(channel)) => channels.push(members.login.over(address, channel)),
                 Ok(Err(_)) | Err(_) => drop(unreachable.insert(address.clone())),
             }

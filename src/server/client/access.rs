@@ -6,9 +6,10 @@ use std::error::Error;
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use http::Uri;
-use tonic::transport::Endpoint;
+use tokio_rustls::rustls::ClientConfig;
 
 use super::credentials::ClientTls;
 use super::saved::Readings;
@@ -99,20 +100,16 @@ pub(crate) struct LinkTlsError {
 impl LinkTls {
     /// Checks that the files can be used.
     pub(crate) fn check(&self) -> Result<(), LinkTlsError> {
-        self.secure(Endpoint::from_static("https://localhost")).map(drop)
+        self.config().map(drop)
     }
 
-    pub(crate) fn secure(&self, endpoint: Endpoint) -> Result<Endpoint, LinkTlsError> {
-        let unusable = |reason| LinkTlsError { prefix: self.prefix, reason };
-        // tonic would accept a file without certificates, and then trust no server.
-        tls::certificates(&self.authorities).map_err(|error| unusable(error.to_string()))?;
+    /// Reads the files.
+    pub(crate) fn config(&self) -> Result<Arc<ClientConfig>, LinkTlsError> {
         let (certificate, key) = self.identity.clone().unzip();
-        let config = ClientTls::of(Some(self.authorities.clone()), certificate, key)
-            .config()
-            .map_err(|error| unusable(error.to_string()))?
-            .expect("a CA enables TLS");
-        let host = endpoint.uri().host().unwrap_or_default().trim_matches(['[', ']']).to_owned();
-        endpoint.tls_config(config.domain_name(host)).map_err(|error| unusable(cause(&error)))
+        match ClientTls::of(Some(self.authorities.clone()), certificate, key).config() {
+            Ok(config) => Ok(config.expect("a CA enables TLS")),
+            Err(error) => Err(LinkTlsError { prefix: self.prefix, reason: error.to_string() }),
+        }
     }
 }
 

@@ -1,10 +1,16 @@
 //! A client's TLS flags, under `etcdctl`'s names.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use tonic::transport::{Certificate, ClientTlsConfig, Identity};
+use tokio_rustls::rustls::ClientConfig;
+use tokio_rustls::rustls::pki_types::{CertificateDer, UnixTime};
 
 use super::EndpointError;
+use super::dialer::HTTP2;
+use super::error::WRONG_PORT;
+use crate::server::tls::x509::{Authorities, Purpose};
+use crate::server::tls::{self, Identity, KeyPair, Outgoing};
 
 #[derive(clap::Args, Debug, Clone, Default)]
 pub(crate) struct ClientTls {
@@ -23,12 +29,12 @@ pub(crate) struct ClientTls {
 const CERTIFICATE: &str = "CERTIFICATE-----";
 const KEY: &str = "PRIVATE KEY-----";
 
-/// Reads a file that must have this label. tonic would accept a CA file without certificates, and trust no server.
-fn read(path: &Path, label: &str, expected: &'static str) -> Result<String, EndpointError> {
+/// Checks that a file has this label, to name the mistake if two flags are swapped.
+fn check_content(path: &Path, label: &str, expected: &'static str) -> Result<(), EndpointError> {
     let path = path.to_owned();
-    let found = match crate::server::tls::read_pem(&path) {
+    let found = match tls::read_pem(&path) {
         Err(source) => return Err(EndpointError::Read { path, source }),
-        Ok(text) if text.contains(label) => return Ok(text),
+        Ok(text) if text.contains(label) => return Ok(()),
         Ok(text) if text.contains(KEY) => "a private key",
         Ok(text) if text.contains(CERTIFICATE) => "a certificate",
         Ok(_) => "neither a certificate nor a key",
@@ -51,28 +57,60 @@ impl ClientTls {
         ClientTls { cacert, cert, client_key }
     }
 
-    /// Whether TLS is used without a client certificate. In TLS 1.3 a server that requires one rejects the
-    /// client only after the handshake, so the client may see nothing but a closed connection.
-    pub(crate) fn may_need_certificate(&self) -> bool {
-        self.cacert.is_some() && self.cert.is_none()
+    /// Why a server may have closed the connection, as an addition to that error. In TLS 1.3 a server rejects the client
+    /// only after the handshake, so the client may see nothing but a closed connection.
+    pub(crate) fn closing_hint(&self) -> Option<String> {
+        let authorities = self.authorities().ok()??;
+        let Some(path) = &self.cert else {
+            let hint = "the server may require a client certificate: pass --cert and --key";
+            return Some(format!("{hint}; if this persists, {WRONG_PORT}"));
+        };
+        // Most clusters have one CA for both ends.
+        let chain = tls::certificates(path).ok()?;
+        let refusal = authorities.verify(&chain[0], &chain[1..], Purpose::Client, UnixTime::now()).err()?;
+        Some(format!(
+            "the server may refuse the client certificate, because by --cacert {refusal}. {}",
+            refusal.flaw.remedy()
+        ))
     }
 
     pub(crate) fn has_certificate(&self) -> bool {
         self.cert.is_some()
     }
 
-    /// The TLS configuration, or `None` for plain text.
-    pub(crate) fn config(&self) -> Result<Option<ClientTlsConfig>, EndpointError> {
-        let Some(authorities) = &self.cacert else { return Ok(None) };
-        let authorities = read(authorities, CERTIFICATE, "the CA's certificate")?;
-        let config = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(authorities));
-        Ok(Some(match (&self.cert, &self.client_key) {
-            (Some(certificate), Some(key)) => {
-                let certificate = read(certificate, CERTIFICATE, "the client's certificate")?;
-                let key = read(key, KEY, "the client's private key")?;
-                config.identity(Identity::from_pem(certificate, key))
-            }
-            _ => config,
-        }))
+    /// The file of `--cert`.
+    pub(crate) fn certificate_file(&self) -> Option<&Path> {
+        self.cert.as_deref()
+    }
+
+    /// The file of `--cacert`.
+    pub(crate) fn authority_file(&self) -> Option<&Path> {
+        self.cacert.as_deref()
+    }
+
+    /// The CAs to trust, or `None` for plain text.
+    pub(crate) fn authorities(&self) -> Result<Option<Authorities>, EndpointError> {
+        let Some(path) = &self.cacert else { return Ok(None) };
+        check_content(path, CERTIFICATE, "the CA's certificate")?;
+        let listed: Vec<CertificateDer<'static>> = tls::certificates(path)?;
+        Ok(Some(Authorities::of(listed)))
+    }
+
+    /// The client's certificate and key, if it has them.
+    pub(crate) fn identity(&self) -> Result<Option<Identity>, EndpointError> {
+        let (Some(certificate), Some(key)) = (self.cert.clone(), self.client_key.clone()) else {
+            return Ok(None);
+        };
+        check_content(&certificate, CERTIFICATE, "the client's certificate")?;
+        check_content(&key, KEY, "the client's private key")?;
+        Ok(Some(KeyPair { certificate, key }.identity()?))
+    }
+
+    /// The TLS configuration for gRPC, or `None` for plain text.
+    pub(crate) fn config(&self) -> Result<Option<Arc<ClientConfig>>, EndpointError> {
+        let Some(authorities) = self.authorities()? else { return Ok(None) };
+        let mut config = Outgoing::trusting(authorities).into_config(self.identity()?);
+        config.alpn_protocols = vec![HTTP2.to_vec()];
+        Ok(Some(Arc::new(config)))
     }
 }

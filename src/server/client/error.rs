@@ -7,12 +7,13 @@ use std::path::PathBuf;
 use http::Uri;
 use tonic::{Code, Status};
 
+use super::dialer::NO_HTTP2;
 use super::request_timeout;
 use super::token::{ANONYMOUS, is_denied};
 use crate::server::proto::metadata;
-use crate::server::tls::HandshakeError;
+use crate::server::tls::{CredentialsError, HandshakeError};
 
-const WRONG_PORT: &str = "use a member's client port (usually 2379), not its peer or metrics port";
+pub(super) const WRONG_PORT: &str = "use a member's client port (usually 2379), not its peer or metrics port";
 
 /// Why a request failed.
 #[derive(Debug, thiserror::Error)]
@@ -26,8 +27,8 @@ pub(crate) enum ClientError {
     #[error("{}{}{}", message(.0), login_hint(.0), rate_hint(.0))]
     Rejected(#[source] Status),
     /// The connection failed during the request.
-    #[error("{}{}{}", root_cause(.source), certificate_hint(*.may_need_certificate), port_hint(*.may_be_wrong_port))]
-    Transport { source: Status, may_need_certificate: bool, may_be_wrong_port: bool },
+    #[error("{}{}", root_cause(.source), closing_advice(.tls_hint.as_deref(), *.may_be_wrong_port))]
+    Transport { source: Status, tls_hint: Option<String>, may_be_wrong_port: bool },
     /// A write timed out. It is not retried, because it may have taken effect.
     #[error("{address} did not answer within {} s: the request may have taken effect", request_timeout().as_secs_f64())]
     OutcomeUnknown { address: String },
@@ -66,8 +67,14 @@ pub(crate) enum EndpointError {
     Read { path: PathBuf, source: io::Error },
     #[error("{} holds {found}, but must hold {expected} in PEM", path.display())]
     WrongFile { path: PathBuf, found: &'static str, expected: &'static str },
-    #[error("--cacert, --cert or --key is invalid: {}", credentials_problem(.0))]
-    InvalidCredentials(#[source] tonic::transport::Error),
+    #[error(transparent)]
+    InvalidCredentials(Box<CredentialsError>),
+}
+
+impl From<CredentialsError> for EndpointError {
+    fn from(error: CredentialsError) -> EndpointError {
+        EndpointError::InvalidCredentials(Box::new(error))
+    }
 }
 
 /// Why a member gave no answer.
@@ -82,8 +89,8 @@ pub(crate) enum Unreachable {
     /// The member is paused or overloaded, or packets are dropped.
     #[error("timed out")]
     Timeout,
-    #[error("the server closed the connection{}; if this persists, {WRONG_PORT}", certificate_hint(*.may_need_certificate))]
-    Closed { may_need_certificate: bool },
+    #[error("the server closed the connection{}", closing_advice(.tls_hint.as_deref(), true))]
+    Closed { tls_hint: Option<String> },
     /// The member refuses the caller.
     #[error("{}", .0.message())]
     Denied(#[source] Status),
@@ -105,7 +112,7 @@ impl Unreachable {
             }
             Unreachable::Connect(error) => match root_cause(error) {
                 cause if is_refusal(cause) => address.to_owned(),
-                cause if cause.to_string().contains("HTTP/2 was not negotiated") => {
+                cause if cause.to_string().contains(NO_HTTP2) => {
                     format!("{address} (the port does not serve gRPC: {WRONG_PORT})")
                 }
                 cause => format!("{address} ({cause})"),
@@ -133,11 +140,6 @@ fn message(status: &Status) -> String {
     }
 }
 
-fn credentials_problem(error: &tonic::transport::Error) -> String {
-    let cause = root_cause(error).to_string();
-    if cause.contains("KeyMismatch") { "the key belongs to another certificate".to_owned() } else { cause }
-}
-
 fn describe_all(failures: &[(String, Unreachable)]) -> String {
     failures.iter().map(|(address, reason)| reason.describe(address)).collect::<Vec<_>>().join(", ")
 }
@@ -159,15 +161,12 @@ fn rate_hint(status: &Status) -> String {
     }
 }
 
-fn port_hint(may_be_wrong_port: bool) -> String {
-    if may_be_wrong_port { format!("; if this persists, {WRONG_PORT}") } else { String::new() }
-}
-
-fn certificate_hint(may_need_certificate: bool) -> &'static str {
-    if may_need_certificate {
-        "; the server may require a client certificate: pass --cert and --key"
-    } else {
-        ""
+/// What to check after a connection was closed. A known problem with TLS is more likely than a wrong port.
+fn closing_advice(tls_hint: Option<&str>, may_be_wrong_port: bool) -> String {
+    match tls_hint {
+        Some(hint) => format!("; {hint}"),
+        None if may_be_wrong_port => format!("; if this persists, {WRONG_PORT}"),
+        None => String::new(),
     }
 }
 

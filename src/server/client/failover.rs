@@ -86,7 +86,8 @@ impl<'a> Failover<'a> {
             return Ok(channel.clone());
         }
         let endpoint = self.members.endpoint(self.address())?;
-        let endpoint = endpoint.http2_keep_alive_interval(PING_INTERVAL).keep_alive_timeout(PING_TIMEOUT);
+        let endpoint = endpoint
+            .with(|http2| http2.http2_keep_alive_interval(PING_INTERVAL).keep_alive_timeout(PING_TIMEOUT));
         let connected = timeout(CONNECT_TIMEOUT.min(request_timeout()), endpoint.connect())
             .await
             .map_err(|_| self.timed_out())?;

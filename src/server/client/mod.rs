@@ -10,6 +10,7 @@
 mod access;
 mod connection;
 mod credentials;
+mod dialer;
 mod encoded;
 mod error;
 mod failover;
@@ -29,7 +30,7 @@ use tokio::time::timeout;
 use tokio_stream::{Stream, StreamExt};
 use tonic::client::Grpc;
 use tonic::metadata::MetadataValue;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 use tonic::{IntoRequest, Request, Response, Status, Streaming};
 use tonic_prost::ProstCodec;
 
@@ -38,6 +39,7 @@ pub(crate) use self::access::{
 };
 pub(crate) use self::connection::Connection;
 pub(crate) use self::credentials::ClientTls;
+pub(crate) use self::dialer::Dialer;
 use self::encoded::{Encoded, decode, encode};
 pub(crate) use self::error::{ClientError, EndpointError, Unreachable, lacks_port};
 pub(crate) use self::failover::{Failover, NO_LEADER, requiring_leader};
@@ -208,25 +210,22 @@ impl Endpoints {
             None => ClientError::Rejected(source),
             Some(_) => ClientError::Transport {
                 source,
-                may_need_certificate: self.credentials.may_need_certificate(),
+                tls_hint: self.credentials.closing_hint(),
                 may_be_wrong_port: true,
             },
         }
     }
 
     /// The connection settings for `address`. An address without a scheme uses TLS if `--cacert` is set.
-    pub(crate) fn endpoint(&self, address: &str) -> Result<Endpoint, EndpointError> {
+    pub(crate) fn endpoint(&self, address: &str) -> Result<Dialer, EndpointError> {
         // A list may have spaces after its commas.
         let address = bare(address);
         let config = self.credentials.config()?;
         let scheme = if config.is_some() { "https" } else { "http" };
         let url = if address.contains("://") { address.to_owned() } else { format!("{scheme}://{address}") };
-        let endpoint =
-            Endpoint::from_shared(url).map_err(|_| EndpointError::InvalidAddress(address.to_owned()))?;
-        match config {
-            _ if endpoint.uri().scheme_str() != Some("https") => Ok(endpoint),
-            Some(config) => endpoint.tls_config(config).map_err(EndpointError::InvalidCredentials),
-            None => Err(EndpointError::MissingAuthority(address.to_owned())),
+        match Dialer::new(&url, config) {
+            Err(EndpointError::InvalidAddress(_)) => Err(EndpointError::InvalidAddress(address.to_owned())),
+            dialer => dialer,
         }
     }
 }
@@ -262,9 +261,7 @@ async fn probe(members: &Endpoints, channel: Channel, limit: Duration) -> Result
     let status = call::<_, StatusResponse>(channel, method::maintenance::STATUS, StatusRequest::default());
     let answer = timeout(limit, status).await.map_err(|_| Unreachable::Timeout)?;
     match answer.map_err(|status| members.failed(status)) {
-        Err(ClientError::Transport { may_need_certificate, .. }) => {
-            Err(Unreachable::Closed { may_need_certificate })
-        }
+        Err(ClientError::Transport { tls_hint, .. }) => Err(Unreachable::Closed { tls_hint }),
         _ => Ok(()),
     }
 }
@@ -314,7 +311,7 @@ impl<'a> Reachable<'a> {
         Err(ClientError::Unreachable(std::mem::take(&mut self.skipped)))
     }
 
-    async fn connect(&self, endpoint: Endpoint) -> Result<Channel, Unreachable> {
+    async fn connect(&self, endpoint: Dialer) -> Result<Channel, Unreachable> {
         // `connect_timeout` does not cover the TLS handshake.
         let connected = timeout(self.share(CONNECT_TIMEOUT), endpoint.connect()).await;
         let channel = connected.map_err(|_| Unreachable::Timeout)??;

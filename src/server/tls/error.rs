@@ -4,7 +4,9 @@ use std::error::Error;
 use std::io;
 use std::path::PathBuf;
 
-use tokio_rustls::rustls::{self, AlertDescription, CertificateError, InvalidMessage};
+use tokio_rustls::rustls::{self, AlertDescription, CertificateError, InconsistentKeys, InvalidMessage};
+
+use super::x509::{Flaw, Refusal};
 
 /// Why [`Credentials`](super::Credentials) could not be loaded.
 #[derive(Debug, thiserror::Error)]
@@ -33,7 +35,7 @@ pub enum CredentialsError {
         source: Box<dyn Error + Send + Sync>,
     },
     /// The key does not match the certificate, or one of them is not supported.
-    #[error("cannot use certificate {} with key {}: {source}{}", certificate.display(), key.display(), advice(.source))]
+    #[error("cannot use certificate {} with key {}: {}", certificate.display(), key.display(), key_problem(.source))]
     InvalidKeyPair {
         /// The certificate file.
         certificate: PathBuf,
@@ -50,13 +52,34 @@ pub enum CredentialsError {
     NoRevocationList(PathBuf),
 }
 
-/// A sentence to append to an error that a certificate or a key has caused.
+fn key_problem(error: &rustls::Error) -> String {
+    match error {
+        rustls::Error::InconsistentKeys(InconsistentKeys::KeyMismatch) => {
+            "the key belongs to another certificate".to_owned()
+        }
+        rustls::Error::InvalidCertificate(_) => "the certificate is malformed".to_owned(),
+        _ => format!("{error}. Use an RSA key of 2048 to 4096 bits, or a P-256, P-384, P-521 or Ed25519 key"),
+    }
+}
+
+/// The text of a failed handshake, without the remedy.
+pub(super) fn describe(error: &rustls::Error) -> String {
+    match Refusal::behind(error) {
+        Some(refusal) => format!("invalid peer certificate: {refusal}"),
+        None => error.to_string(),
+    }
+}
+
+/// A sentence to append to the error of a failed handshake.
 fn advice(error: &rustls::Error) -> String {
-    let remedy = super::refusals::unsupported(error).or_else(|| distrust(error));
+    let remedy = match Refusal::behind(error) {
+        Some(refusal) => Some(refusal.flaw.remedy()),
+        None => distrust(error),
+    };
     remedy.map_or_else(String::new, |remedy| format!(". {remedy}"))
 }
 
-/// The cause if one end does not trust the other's CA. Two CAs with the same name show as a bad signature.
+/// The cause if one end does not trust the other's certificate. Two CAs with the same name show as a bad signature.
 fn distrust(error: &rustls::Error) -> Option<&'static str> {
     match error {
         rustls::Error::InvalidCertificate(
@@ -68,6 +91,9 @@ fn distrust(error: &rustls::Error) -> Option<&'static str> {
         rustls::Error::AlertReceived(AlertDescription::UnknownCA | AlertDescription::DecryptError) => Some(
             "The local certificate is from another CA than the remote end trusts: issue it from the CA of that cluster",
         ),
+        rustls::Error::AlertReceived(
+            AlertDescription::CertificateUnknown | AlertDescription::BadCertificate,
+        ) => Some("The remote end refuses the local certificate, and its log says why"),
         _ => None,
     }
 }
@@ -93,7 +119,7 @@ pub enum HandshakeError {
     #[error("{}", EXPIRED[1])]
     OwnCertificateExpired,
     /// Any other TLS error.
-    #[error("{0}{advice}", advice = advice(.0))]
+    #[error("{}{}", describe(.0), advice(.0))]
     Other(rustls::Error),
 }
 
@@ -123,10 +149,17 @@ impl HandshakeError {
         })
     }
 
+    /// Why this end has refused a certificate from a trusted CA, unless that certificate is outside its own dates.
+    pub(crate) fn refusal(&self) -> Option<&Refusal> {
+        let HandshakeError::Other(error) = self else { return None };
+        Refusal::behind(error)
+    }
+
     /// Whether the certificate of either end has expired.
     #[must_use]
     pub fn is_expired(&self) -> bool {
         matches!(self, HandshakeError::PeerCertificateExpired | HandshakeError::OwnCertificateExpired)
+            || matches!(self.refusal(), Some(Refusal { flaw: Flaw::Expired(_), .. }))
     }
 }
 

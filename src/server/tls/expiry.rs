@@ -98,6 +98,13 @@ pub(crate) fn earliest() -> BTreeMap<(PathBuf, Kind), i64> {
     earliest
 }
 
+/// The time until the first of these certificates expires. It is negative afterwards.
+pub(crate) fn seconds_left(certificates: &[CertificateDer<'_>]) -> Option<i64> {
+    let periods = Validity::of(Path::new(""), Kind::Certificate, certificates);
+    let end = periods.iter().map(|period| period.end.timestamp()).min()?;
+    Some(end - ASN1Time::now().timestamp())
+}
+
 /// Starts a thread that logs each warning when it arises, and then daily. Load all credentials first.
 /// Dropping the result ends the thread.
 ///

@@ -3,12 +3,15 @@
 //! Certificates and keys are PEM files. A thread reloads them when they change, so they can be replaced while a server runs
 //! and a stuck file delays no handshake.
 //!
+//! `x509` has the rules for certificates.
+//!
 //! Left out: OCSP, and keys that are not in files.
 
 mod error;
 pub(crate) mod expiry;
 mod files;
 mod issue;
+mod keys;
 mod names;
 mod policy;
 pub(crate) mod refusals;
@@ -16,6 +19,7 @@ pub(crate) mod suites;
 pub(crate) mod text;
 mod turns;
 mod verifier;
+pub(crate) mod x509;
 
 use std::io;
 use std::path::PathBuf;
@@ -34,10 +38,12 @@ pub use self::error::{CredentialsError, EXPIRED, HandshakeError, explain};
 use self::files::Stamp;
 pub(crate) use self::files::{certificates, read as read_file, read_pem, system_authorities};
 pub(crate) use self::issue::certificate_parameters;
+pub(crate) use self::keys::{Identity, complete_curve_key};
 pub(crate) use self::names::{AllowedNames, ClientName, names_host};
 pub(crate) use self::policy::{KeyPair, Policy};
 use self::refusals::Ends;
 use self::turns::in_turns;
+pub(crate) use self::verifier::Outgoing;
 
 use crate::server::threads;
 
@@ -277,7 +283,11 @@ impl Credentials {
 
 /// The host of an address with a port, as certificates name it.
 pub(crate) fn host(address: &str) -> Option<ServerName<'static>> {
-    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+    server_name(address.rsplit_once(':').map_or(address, |(host, _)| host))
+}
+
+/// A host as certificates name it. An IPv6 address may have brackets.
+pub(crate) fn server_name(host: &str) -> Option<ServerName<'static>> {
     let host = host.trim_start_matches('[').trim_end_matches(']');
     ServerName::try_from(host.to_owned()).ok()
 }

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use tokio_rustls::rustls::client::verify_server_name;
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
-use tokio_rustls::rustls::server::ParsedCertificate;
+
+use super::x509::Certificate;
 
 /// The Common Name of a verified client certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -13,8 +13,7 @@ pub(crate) struct ClientName(pub(crate) Arc<str>);
 impl ClientName {
     /// Returns `None` if the subject has no Common Name. Of several, the last one counts, as in etcd.
     pub(crate) fn of(certificate: &CertificateDer<'_>) -> Option<ClientName> {
-        let (_, certificate) = x509_parser::parse_x509_certificate(certificate).ok()?;
-        let name = certificate.subject().iter_common_name().last()?.as_str().ok()?;
+        let name = Certificate::parse(certificate).ok()?.common_name()?;
         (!name.is_empty()).then(|| ClientName(name.into()))
     }
 }
@@ -44,5 +43,5 @@ impl AllowedNames {
 
 /// Whether a certificate is valid for this host.
 pub(crate) fn names_host(certificate: &CertificateDer<'_>, host: &ServerName<'_>) -> bool {
-    ParsedCertificate::try_from(certificate).is_ok_and(|parsed| verify_server_name(&parsed, host).is_ok())
+    Certificate::parse(certificate).is_ok_and(|parsed| parsed.names_host(host))
 }

@@ -5,15 +5,16 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use sha2::{Digest, Sha256};
-use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
 use tokio_rustls::rustls::server::danger::ClientCertVerifier;
-use tokio_rustls::rustls::{self, ClientConfig, RootCertStore, ServerConfig};
+use tokio_rustls::rustls::{self, ServerConfig};
 
 use super::expiry::{Kind, Validity, track};
 use super::files::{self, Stamp, certificates, revoked_serials, stamp};
+use super::keys::{self, Identity};
 use super::suites::Suites;
 use super::verifier::{Incoming, Outgoing, Revoked};
+use super::x509::Authorities;
 use super::{AllowedNames, Configs, CredentialsError, Files, is_for_servers};
 
 /// The PEM files of a certificate and of its private key.
@@ -21,6 +22,17 @@ use super::{AllowedNames, Configs, CredentialsError, Files, is_for_servers};
 pub(crate) struct KeyPair {
     pub(crate) certificate: PathBuf,
     pub(crate) key: PathBuf,
+}
+
+impl KeyPair {
+    /// Reads both files.
+    pub(crate) fn identity(self) -> Result<Identity, CredentialsError> {
+        Presented::read(self, &mut Vec::new()).map(|presented| presented.identity)
+    }
+
+    fn invalid(self, source: rustls::Error) -> CredentialsError {
+        CredentialsError::InvalidKeyPair { certificate: self.certificate, key: self.key, source }
+    }
 }
 
 /// The default accepts every certificate from the trusted CAs, with every supported suite.
@@ -41,43 +53,37 @@ pub(crate) struct Policy {
 
 /// The content of a [`KeyPair`]: what this end presents in a handshake.
 struct Presented {
-    paths: KeyPair,
-    /// At least one certificate. This end's own comes first.
-    chain: Vec<CertificateDer<'static>>,
-    key: PrivateKeyDer<'static>,
+    identity: Identity,
+    is_for_servers: bool,
+    /// A hash of the private key.
+    secret: [u8; 32],
 }
 
 impl Presented {
     /// Adds the dates of the certificates to `periods`.
     fn read(paths: KeyPair, periods: &mut Vec<Validity>) -> Result<Presented, CredentialsError> {
         let chain = certificates(&paths.certificate)?;
-        let key = files::key(&paths.key)?;
+        let private_key = files::key(&paths.key)?;
         periods.extend(Validity::of(&paths.certificate, Kind::Certificate, &chain));
-        Ok(Presented { paths, chain, key })
+        let is_for_servers = is_for_servers(&chain[0]);
+        let secret = Sha256::new_with_prefix("dkv secret").chain_update(private_key.secret_der()).finalize();
+        let identity = keys::identity(chain, &private_key).map_err(|source| paths.invalid(source))?;
+        Ok(Presented { identity, is_for_servers, secret: secret.into() })
     }
-
-    fn invalid(&self, source: rustls::Error) -> CredentialsError {
-        let KeyPair { certificate, key } = self.paths.clone();
-        CredentialsError::InvalidKeyPair { certificate, key, source }
-    }
-}
-
-fn invalid_authority(
-    path: &Path,
-    source: impl std::error::Error + Send + Sync + 'static,
-) -> CredentialsError {
-    CredentialsError::InvalidAuthority { path: path.to_owned(), source: source.into() }
 }
 
 /// The CAs in a file. Adds their dates to `periods`.
-fn read_authorities(path: &Path, periods: &mut Vec<Validity>) -> Result<RootCertStore, CredentialsError> {
-    let authorities = certificates(path)?;
-    periods.extend(Validity::of(path, Kind::Authority, &authorities));
-    let mut roots = RootCertStore::empty();
-    for authority in authorities {
-        roots.add(authority).map_err(|error| invalid_authority(path, error))?;
+fn read_authorities(path: &Path, periods: &mut Vec<Validity>) -> Result<Authorities, CredentialsError> {
+    let listed = certificates(path)?;
+    periods.extend(Validity::of(path, Kind::Authority, &listed));
+    let mut authorities = Authorities::default();
+    for (number, authority) in (1..).zip(listed) {
+        authorities.add(authority).map_err(|flaw| {
+            let source = format!("certificate {number} {flaw}").into();
+            CredentialsError::InvalidAuthority { path: path.to_owned(), source }
+        })?;
     }
-    Ok(roots)
+    Ok(authorities)
 }
 
 impl Policy {
@@ -98,39 +104,35 @@ impl Policy {
         let mut periods = Vec::new();
         let own_paths = KeyPair { certificate: files.certificate.clone(), key: files.key.clone() };
         let own = Presented::read(own_paths, &mut periods)?;
-        let secret =
-            Sha256::new_with_prefix("dkv secret").chain_update(own.key.secret_der()).finalize().into();
+        let secret = own.secret;
         let serials = match &self.revocation_list {
             Some(path) => revoked_serials(path, &mut periods)?,
             None => BTreeSet::new(),
         };
         let revoked = Arc::new(Revoked(serials));
 
-        let mut roots = RootCertStore::empty();
+        let mut authorities = Authorities::default();
         let mut incoming = WebPkiClientVerifier::no_client_auth();
         if let Some(path) = &files.authorities {
-            roots = read_authorities(path, &mut periods)?;
-            let provider = Arc::new(self.suites.provider());
-            let builder = WebPkiClientVerifier::builder_with_provider(roots.clone().into(), provider);
-            let chains = builder.build().map_err(|error| invalid_authority(path, error))?;
-            incoming =
-                Arc::new(Incoming { chains, revoked: Arc::clone(&revoked), names: self.names.clone() });
+            authorities = read_authorities(path, &mut periods)?;
+            incoming = Arc::new(Incoming::new(authorities.clone(), Arc::clone(&revoked), self.names.clone()));
         }
-        let server = self.server_config(&own, incoming, protocols).map_err(|error| own.invalid(error))?;
+        let server = self.server_config(Arc::clone(&own.identity), incoming, protocols);
 
         let outgoing = match &self.client_pair {
             Some(paths) => Presented::read(paths.clone(), &mut periods)?,
             None => own,
         };
         if let Some(path) = &self.server_authorities {
-            roots.add_parsable_certificates(certificates(path)?);
+            authorities.extend(certificates(path)?);
         }
-        let client =
-            self.client_config(&outgoing, roots, revoked).map_err(|error| outgoing.invalid(error))?;
+        let authorities = if self.trusts_any_server { None } else { Some(authorities) };
+        let client = Outgoing { authorities, revoked }.into_builder(&self.suites);
+        let client = client.with_client_cert_resolver(outgoing.identity);
 
         // Members have certificates of the same kind, so one that dials with a client-only certificate must admit such
         // certificates too. A list of allowed names keeps ordinary clients out by itself.
-        let dials_as_client = self.client_pair.is_some() && !is_for_servers(&outgoing.chain[0]);
+        let dials_as_client = self.client_pair.is_some() && !outgoing.is_for_servers;
         let admits_client_only = dials_as_client || self.names != AllowedNames::Any;
         Ok(Configs {
             server: Arc::new(server),
@@ -144,31 +146,16 @@ impl Policy {
 
     fn server_config(
         &self,
-        presented: &Presented,
+        identity: Identity,
         verifier: Arc<dyn ClientCertVerifier>,
         protocols: &[&[u8]],
-    ) -> Result<ServerConfig, rustls::Error> {
+    ) -> ServerConfig {
         let mut server = ServerConfig::builder_with_provider(Arc::new(self.suites.provider()))
-            .with_protocol_versions(&self.suites.versions())?
+            .with_protocol_versions(&self.suites.versions())
+            .expect("each of these versions has a suite")
             .with_client_cert_verifier(verifier)
-            .with_single_cert(presented.chain.clone(), presented.key.clone_key())?;
+            .with_cert_resolver(identity);
         server.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
-        Ok(server)
-    }
-
-    fn client_config(
-        &self,
-        presented: &Presented,
-        roots: RootCertStore,
-        revoked: Arc<Revoked>,
-    ) -> Result<ClientConfig, rustls::Error> {
-        let provider = Arc::new(self.suites.provider());
-        let roots = if self.trusts_any_server { None } else { Some(Arc::new(roots)) };
-        let verifier = Outgoing { roots, revoked, algorithms: provider.signature_verification_algorithms };
-        ClientConfig::builder_with_provider(provider)
-            .with_protocol_versions(&self.suites.versions())?
-            .dangerous()
-            .with_custom_certificate_verifier(Arc::new(verifier))
-            .with_client_auth_cert(presented.chain.clone(), presented.key.clone_key())
+        server
     }
 }

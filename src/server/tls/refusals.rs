@@ -11,6 +11,9 @@ use std::time::{Duration, Instant};
 use tokio::net::TcpStream;
 use tokio_rustls::rustls::{AlertDescription, CertificateError, Error};
 
+use super::error::describe;
+use super::x509::{Flaw, RENEW, Refusal};
+
 const INTERVAL: Duration = Duration::from_secs(10);
 
 /// The two ends of an incoming connection.
@@ -73,61 +76,21 @@ pub(crate) fn log_plain_text(ends: Option<Ends>) {
 
 /// Logs a failed handshake.
 pub(super) fn log_handshake(ends: Option<Ends>, error: &Error) {
-    match error {
-        // The library's message lists every supported algorithm.
-        Error::InvalidCertificate(
-            CertificateError::UnsupportedSignatureAlgorithmContext { .. }
-            | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. },
-        ) => log(ends, &"TLS handshake failed: unsupported signature algorithm", remedy(error)),
-        _ => log(ends, &format_args!("TLS handshake failed: {error}"), remedy(error)),
-    }
-}
-
-/// The remedy if `error` is due to a kind of certificate or key that etcd accepts and rustls does not.
-pub(super) fn unsupported(error: &Error) -> Option<&'static str> {
-    // rustls has no variants for these errors, only text.
-    let text = format!("{error:?}");
-    let remedies = [
-        (
-            "UnsupportedCertVersion",
-            "Only X.509 version 3 is supported: issue the certificate again with an extension such as subjectAltName",
-        ),
-        (
-            "CaUsedAsEndEntity",
-            "A CA certificate cannot identify a member or client: issue one with basicConstraints CA:FALSE",
-        ),
-        (
-            "UnsupportedSignatureAlgorithm",
-            "Sign the certificate with SHA-256 or SHA-384 and an RSA, P-256, P-384 or Ed25519 key",
-        ),
-        (
-            "failed to parse private key",
-            "Use an RSA key of 2048 to 4096 bits, or a P-256, P-384 or Ed25519 key",
-        ),
-    ];
-    remedies.into_iter().find(|(name, _)| text.contains(name)).map(|(_, remedy)| remedy)
+    log(ends, &format_args!("TLS handshake failed: {}", describe(error)), remedy(error));
 }
 
 /// What the operator can do about a failed handshake of an incoming connection.
 fn remedy(error: &Error) -> &'static str {
-    use CertificateError::{
-        BadSignature, Expired, ExpiredContext, InvalidPurpose, InvalidPurposeContext, NotValidYet,
-        NotValidYetContext, UnknownIssuer,
-    };
-    unsupported(error).unwrap_or(match error {
+    use CertificateError::{BadSignature, ExpiredContext, NotValidYetContext, UnknownIssuer};
+    if let Some(refusal) = Refusal::behind(error) {
+        return refusal.flaw.remedy();
+    }
+    match error {
         Error::NoCertificatesPresented => {
-            "Give the other end a certificate from the trusted CA. Clients often withhold a certificate \
-             from another CA or with a P-521 key"
+            "Give the other end a certificate from the trusted CA. Clients often withhold a certificate from another CA"
         }
-        Error::InvalidCertificate(UnknownIssuer | BadSignature) => {
-            "Issue the certificate from the trusted CA, or add its CA to the trusted CA file"
-        }
-        Error::InvalidCertificate(Expired | ExpiredContext { .. } | NotValidYet | NotValidYetContext { .. }) => {
-            "Renew the certificate, or correct the clock"
-        }
-        Error::InvalidCertificate(InvalidPurpose | InvalidPurposeContext { .. }) => {
-            "Issue the certificate with the extended key usage clientAuth"
-        }
+        Error::InvalidCertificate(UnknownIssuer | BadSignature) => Flaw::UnknownIssuer.remedy(),
+        Error::InvalidCertificate(ExpiredContext { .. } | NotValidYetContext { .. }) => RENEW,
         Error::InvalidCertificate(CertificateError::Revoked) => {
             "The certificate is in the revocation list: give the other end a new one"
         }
@@ -135,17 +98,19 @@ fn remedy(error: &Error) -> &'static str {
             "The certificate has no allowed name: see --peer-cert-allowed-cn, --peer-cert-allowed-hostname and \
              --client-cert-allowed-hostname"
         }
-        Error::InvalidCertificate(_) => "Issue the certificate again, for example with `dkv cert`",
+        Error::InvalidCertificate(_) => Flaw::Malformed.remedy(),
         Error::AlertReceived(AlertDescription::HandshakeFailure) => {
-            "The other end may have an unsupported key such as P-521: use an RSA, P-256, P-384 or Ed25519 key"
+            "The other end may have an unsupported key such as P-224: use an RSA, P-256, P-384, P-521 or Ed25519 key"
         }
         Error::AlertReceived(_) => {
             "The other end refused this member's certificate: check that it trusts the CA, and that the certificate is \
              valid and names the address"
         }
-        _ => "The other end must offer TLS 1.2 or 1.3 with ECDHE and AES-GCM or ChaCha20, and use no P-521 key. \
-              See also --tls-min-version, --tls-max-version and --cipher-suites",
-    })
+        _ => {
+            "The other end must offer TLS 1.2 or 1.3 with ECDHE on X25519, P-256 or P-384, and AES-GCM or ChaCha20. \
+              See also --tls-min-version, --tls-max-version and --cipher-suites"
+        }
+    }
 }
 
 #[cfg(test)]

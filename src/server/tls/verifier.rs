@@ -1,26 +1,26 @@
-//! Adds revocation and allowed names to the certificate checks of rustls.
+//! Checks the other end of a handshake: its [chain](super::x509), its revocation and its names.
 //!
 //! The checks are part of the handshake, so they hold over TCP and QUIC alike.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use tokio_rustls::rustls::client::WantsClientCert;
 use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use tokio_rustls::rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
-use tokio_rustls::rustls::crypto::{
-    WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature,
-};
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use tokio_rustls::rustls::server::ParsedCertificate;
 use tokio_rustls::rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use tokio_rustls::rustls::{
-    CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore, SignatureScheme,
+    CertificateError, ClientConfig, ConfigBuilder, DigitallySignedStruct, DistinguishedName, Error,
+    ProtocolVersion, SignatureScheme,
 };
 
 use super::AllowedNames;
+use super::keys::Identity;
+use super::suites::Suites;
+use super::x509::{self, Authorities, Certificate, Purpose};
 
 /// The serial numbers of revoked certificates.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Revoked(pub(super) BTreeSet<Vec<u8>>);
 
 impl Revoked {
@@ -42,14 +42,23 @@ impl Revoked {
 /// Verifies the other end of incoming connections.
 #[derive(Debug)]
 pub(super) struct Incoming {
-    pub(super) chains: Arc<dyn ClientCertVerifier>,
-    pub(super) revoked: Arc<Revoked>,
-    pub(super) names: AllowedNames,
+    authorities: Authorities,
+    /// The subjects of the authorities. A client chooses its certificate by them.
+    hints: Vec<DistinguishedName>,
+    revoked: Arc<Revoked>,
+    names: AllowedNames,
+}
+
+impl Incoming {
+    pub(super) fn new(authorities: Authorities, revoked: Arc<Revoked>, names: AllowedNames) -> Incoming {
+        let hints = authorities.subjects().cloned().map(DistinguishedName::from).collect();
+        Incoming { authorities, hints, revoked, names }
+    }
 }
 
 impl ClientCertVerifier for Incoming {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.chains.root_hint_subjects()
+        &self.hints
     }
 
     fn verify_client_cert(
@@ -58,12 +67,13 @@ impl ClientCertVerifier for Incoming {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let verified = self.chains.verify_client_cert(own, intermediates, now)?;
+        let verified = self.authorities.verify(own, intermediates, Purpose::Client, now);
+        verified.map_err(|refusal| refusal.into_error(now))?;
         self.revoked.check(own, intermediates)?;
         if !self.names.admit(own) {
             return Err(CertificateError::NotValidForName.into());
         }
-        Ok(verified)
+        Ok(ClientCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
@@ -72,7 +82,7 @@ impl ClientCertVerifier for Incoming {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.chains.verify_tls12_signature(message, certificate, signature)
+        x509::verify_handshake(ProtocolVersion::TLSv1_2, certificate, message, signature)
     }
 
     fn verify_tls13_signature(
@@ -81,21 +91,48 @@ impl ClientCertVerifier for Incoming {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.chains.verify_tls13_signature(message, certificate, signature)
+        x509::verify_handshake(ProtocolVersion::TLSv1_3, certificate, message, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.chains.supported_verify_schemes()
+        x509::SCHEMES.to_vec()
     }
 }
 
 /// Verifies the other end of outgoing connections.
 #[derive(Debug)]
-pub(super) struct Outgoing {
-    /// `None` accepts every certificate, for peers that sign their own.
-    pub(super) roots: Option<Arc<RootCertStore>>,
+pub(crate) struct Outgoing {
+    /// `None` accepts every certificate.
+    pub(super) authorities: Option<Authorities>,
     pub(super) revoked: Arc<Revoked>,
-    pub(super) algorithms: WebPkiSupportedAlgorithms,
+}
+
+impl Outgoing {
+    pub(crate) fn trusting(authorities: Authorities) -> Outgoing {
+        Outgoing { authorities: Some(authorities), revoked: Arc::default() }
+    }
+
+    /// For a connection that only looks at a server. It must carry no secret.
+    pub(crate) fn trusting_any_server() -> Outgoing {
+        Outgoing { authorities: None, revoked: Arc::default() }
+    }
+
+    /// The settings of a client with every supported suite.
+    pub(crate) fn into_config(self, identity: Option<Identity>) -> ClientConfig {
+        let builder = self.into_builder(&Suites::default());
+        match identity {
+            Some(identity) => builder.with_client_cert_resolver(identity),
+            None => builder.with_no_client_auth(),
+        }
+    }
+
+    pub(super) fn into_builder(self, suites: &Suites) -> ConfigBuilder<ClientConfig, WantsClientCert> {
+        ClientConfig::builder_with_provider(Arc::new(suites.provider()))
+            .with_protocol_versions(&suites.versions())
+            .expect("each of these versions has a suite")
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(self))
+    }
 }
 
 impl ServerCertVerifier for Outgoing {
@@ -107,16 +144,10 @@ impl ServerCertVerifier for Outgoing {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        if let Some(roots) = &self.roots {
-            let parsed = ParsedCertificate::try_from(own)?;
-            verify_server_cert_signed_by_trust_anchor(
-                &parsed,
-                roots,
-                intermediates,
-                now,
-                self.algorithms.all,
-            )?;
-            verify_server_name(&parsed, host)?;
+        if let Some(authorities) = &self.authorities {
+            let verified = authorities.verify(own, intermediates, Purpose::Server, now);
+            verified.map_err(|refusal| refusal.into_error(now))?;
+            check_host(own, host)?;
         }
         self.revoked.check(own, intermediates)?;
         Ok(ServerCertVerified::assertion())
@@ -128,7 +159,7 @@ impl ServerCertVerifier for Outgoing {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, certificate, signature, &self.algorithms)
+        x509::verify_handshake(ProtocolVersion::TLSv1_2, certificate, message, signature)
     }
 
     fn verify_tls13_signature(
@@ -137,10 +168,21 @@ impl ServerCertVerifier for Outgoing {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, certificate, signature, &self.algorithms)
+        x509::verify_handshake(ProtocolVersion::TLSv1_3, certificate, message, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
+        x509::SCHEMES.to_vec()
     }
+}
+
+fn check_host(certificate: &[u8], host: &ServerName<'_>) -> Result<(), CertificateError> {
+    let certificate = Certificate::parse(certificate).map_err(|_| CertificateError::BadEncoding)?;
+    if certificate.names_host(host) {
+        return Ok(());
+    }
+    Err(CertificateError::NotValidForNameContext {
+        expected: host.to_owned(),
+        presented: certificate.hosts(),
+    })
 }

@@ -10,7 +10,6 @@ use serde::Deserialize;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
-use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 
 use crate::server::{http1, tls};
 
@@ -81,11 +80,8 @@ impl ApiServer {
 
     fn connector(&self) -> io::Result<TlsConnector> {
         let authorities = tls::certificates(&self.account.join("ca.crt")).map_err(io::Error::other)?;
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(authorities);
-        let builder = ClientConfig::builder_with_provider(Arc::new(tls::suites::provider()));
-        let builder = builder.with_safe_default_protocol_versions().map_err(io::Error::other)?;
-        Ok(Arc::new(builder.with_root_certificates(roots).with_no_client_auth()).into())
+        let config = tls::Outgoing::trusting(tls::x509::Authorities::of(authorities)).into_config(None);
+        Ok(Arc::new(config).into())
     }
 
     async fn get(&self, path: &str) -> io::Result<(StatusCode, Vec<u8>)> {

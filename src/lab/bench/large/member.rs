@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 
 use super::{POLL, Settings};
 use crate::cli::supervisor::Process;
@@ -16,7 +16,7 @@ use crate::cli::supervisor::ports::MemberPorts;
 use crate::lab::bench::scratch::{Scratch, disk_bytes};
 use crate::lab::bench::usage::Usage;
 use crate::lab::bench::{Error, System, request};
-use crate::server::client::Endpoints;
+use crate::server::client::{Dialer, Endpoints};
 use crate::server::node::EngineKind;
 use crate::server::proto::{RangeRequest, RangeResponse, StatusRequest, StatusResponse, method};
 
@@ -35,7 +35,7 @@ pub(super) struct Member {
     pub(super) peer_url: String,
     /// Reconnects after a restart.
     pub(super) channel: Channel,
-    endpoint: Endpoint,
+    endpoint: Dialer,
     process: Mutex<Process>,
     pub(super) directory: PathBuf,
     log: PathBuf,
@@ -74,7 +74,7 @@ impl Member {
         if matches!(system, System::Etcd | System::Dkv(EngineKind::Memory)) {
             command.args(["--quota-backend-bytes", &settings.quota_bytes().to_string()]);
         }
-        let endpoint = Endpoints::plain(Vec::new()).endpoint(client_url)?.tcp_nodelay(true);
+        let endpoint = Endpoints::plain(Vec::new()).endpoint(client_url)?;
         Ok(Member {
             name: name.clone(),
             peer_url: peer_url(ports),

@@ -19,12 +19,12 @@ use ring::signature::{
 use serde_json::{Value, json};
 use tokio_rustls::rustls::pki_types::PrivateKeyDer;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
-use x509_parser::der_parser::asn1_rs::{Any, BitString, FromDer};
+use x509_parser::der_parser::asn1_rs::FromDer;
 use x509_parser::pem::Pem;
 use x509_parser::x509::SubjectPublicKeyInfo;
 
 use crate::server::node::durations::parse_duration;
-use crate::server::tls::{read_file, read_pem};
+use crate::server::tls::{complete_curve_key, read_file, read_pem};
 
 const METHODS: &str = "HS256, HS384, HS512, RS256, RS384, RS512, PS256, PS384, PS512, ES256, ES384 or EdDSA";
 
@@ -225,14 +225,9 @@ impl PrivateKey {
         Some(match (scheme, matches!(key, PrivateKeyDer::Pkcs8(_))) {
             (Scheme::Rsa(padding), true) => PrivateKey::Rsa(RsaKeyPair::from_pkcs8(der).ok()?, padding),
             (Scheme::Rsa(padding), false) => PrivateKey::Rsa(RsaKeyPair::from_der(der).ok()?, padding),
-            (Scheme::Ecdsa(curve), true) => {
-                PrivateKey::Ecdsa(EcdsaKeyPair::from_pkcs8(curve, der, &random).ok()?)
-            }
-            (Scheme::Ecdsa(curve), false) => {
-                let (private, public) = split_ec_key(der)?;
-                let pair =
-                    EcdsaKeyPair::from_private_key_and_public_key(curve, private, &public.data, &random);
-                PrivateKey::Ecdsa(pair.ok()?)
+            (Scheme::Ecdsa(curve), _) => {
+                let complete = complete_curve_key(der)?;
+                PrivateKey::Ecdsa(EcdsaKeyPair::from_pkcs8(curve, complete.secret_pkcs8_der(), &random).ok()?)
             }
             (Scheme::Ed25519, _) => {
                 PrivateKey::Ed25519(Ed25519KeyPair::from_pkcs8_maybe_unchecked(der).ok()?)
@@ -259,17 +254,6 @@ impl PrivateKey {
             PrivateKey::Ed25519(pair) => Some(pair.sign(message).as_ref().to_vec()),
         }
     }
-}
-
-/// The private and the public part of an `EC PRIVATE KEY` (RFC 5915).
-fn split_ec_key(der: &[u8]) -> Option<(&[u8], BitString<'_>)> {
-    let (_, sequence) = Any::from_der(der).ok()?;
-    let (rest, _version) = Any::from_der(sequence.data).ok()?;
-    let (rest, private) = Any::from_der(rest).ok()?;
-    let (rest, _curve) = Any::from_der(rest).ok()?;
-    let (_, public) = Any::from_der(rest).ok()?;
-    let (_, public) = BitString::from_der(public.data).ok()?;
-    Some((private.data, public))
 }
 
 /// Whether a public key has the size that an algorithm needs. ring looks at the key only when it verifies a token.

@@ -5,12 +5,11 @@ use std::time::Duration;
 
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
-use tonic::transport::Endpoint;
 use tonic::{Code, Request, Status, Streaming};
 
 use crate::server::client::{
-    Connection, LinkAccess, LinkTlsError, Token, UserFile, UserFileError, call, call_streaming, cause,
-    is_denied,
+    Connection, Dialer, LinkAccess, LinkTlsError, Token, UserFile, UserFileError, call, call_streaming,
+    cause, is_denied,
 };
 use crate::server::proto::dkv::{Hello, PullRequest, Pulled};
 use crate::server::proto::method;
@@ -89,14 +88,17 @@ pub(super) struct Remote {
 
 impl Remote {
     pub(super) async fn connect(url: &str, access: &LinkAccess) -> Result<Remote, RemoteError> {
-        let mut endpoint = Endpoint::from_shared(url.to_owned())?
-            .initial_stream_window_size(WINDOW_BYTES)
-            .initial_connection_window_size(WINDOW_BYTES);
+        let mut config = None;
         if url.starts_with("https://") {
             let tls = access.tls.clone().ok_or(RemoteError::NoAuthority)?;
-            let secured = spawn_blocking(move || tls.secure(endpoint)).await;
-            endpoint = secured.map_err(|error| RemoteError::Connection(error.to_string()))??;
+            let read = spawn_blocking(move || tls.config()).await;
+            config = Some(read.map_err(|error| RemoteError::Connection(error.to_string()))??);
         }
+        let endpoint =
+            Dialer::new(url, config).map_err(|error| RemoteError::Connection(error.to_string()))?;
+        let endpoint = endpoint.with(|http2| {
+            http2.initial_stream_window_size(WINDOW_BYTES).initial_connection_window_size(WINDOW_BYTES)
+        });
         let channel = in_time(endpoint.connect()).await?;
         let connection = Connection::from(channel).with_response_limit(MESSAGE_BYTES_MAX);
         let mut remote = Remote { connection, user: access.user.clone(), token: Token::default() };

@@ -9,12 +9,11 @@ use prost::Message;
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::timeout;
 use tonic::Status;
-use tonic::transport::Endpoint;
 
 use crate::core::kv::{LeaseId, Revision};
 use crate::core::takeover::{AccountsMark, Alarm};
 use crate::server::api::errors;
-use crate::server::client::{Connection, LinkAccess, Login, call, call_each, cause, is_denied};
+use crate::server::client::{Connection, Dialer, LinkAccess, Login, call, call_each, cause, is_denied};
 use crate::server::proto::{self, AlarmAction, AlarmType, EtcdVersion, ResponseHeader, method};
 
 /// How long etcd may take for a call of the takeover itself.
@@ -200,19 +199,21 @@ impl Etcd {
 }
 
 /// Reads the credentials for a URL. It blocks its thread.
-fn prepare(url: String, access: &LinkAccess) -> Result<(Endpoint, Login), String> {
-    let has_tls = url.starts_with("https://");
-    let mut endpoint = Endpoint::from_shared(url)
-        .map_err(|error| cause(&error))?
-        .initial_stream_window_size(STREAM_WINDOW_BYTES)
-        .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
-    if has_tls {
+fn prepare(url: String, access: &LinkAccess) -> Result<(Dialer, Login), String> {
+    let mut config = None;
+    if url.starts_with("https://") {
         let tls = access
             .tls
             .as_ref()
             .ok_or("https needs `dkv serve --takeover-trusted-ca-file` on every member")?;
-        endpoint = tls.secure(endpoint).map_err(|error| error.to_string())?;
+        config = Some(tls.config().map_err(|error| error.to_string())?);
     }
+    let endpoint = Dialer::new(&url, config).map_err(|error| error.to_string())?;
+    let endpoint = endpoint.with(|http2| {
+        http2
+            .initial_stream_window_size(STREAM_WINDOW_BYTES)
+            .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+    });
     let Some(file) = &access.user else { return Ok((endpoint, Login::default())) };
     let user = file.read().map_err(|error| error.to_string())?;
     Ok((endpoint, Login::of(user)))

@@ -23,14 +23,14 @@ use tokio::net::TcpStream;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsConnector;
+use tokio_rustls::rustls::ClientConfig;
 use tokio_rustls::rustls::pki_types::ServerName;
-use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 use url::form_urlencoded;
 
 use crate::server::http1;
-use crate::server::tls::Stream;
-use crate::server::tls::suites::provider;
 use crate::server::tls::text::bare;
+use crate::server::tls::x509::Authorities;
+use crate::server::tls::{Outgoing, Stream};
 
 /// The most that one response may have.
 pub(super) const RESPONSE_BYTES_MAX: usize = 8 << 20;
@@ -248,12 +248,10 @@ fn tls_config(bundle: Option<&Path>) -> io::Result<Arc<ClientConfig>> {
         Some(file) => rustls_native_certs::load_certs_from_paths(Some(file), None),
         None => rustls_native_certs::load_native_certs(),
     };
-    let mut roots = RootCertStore::empty();
-    if roots.add_parsable_certificates(found.certs).0 == 0 {
+    let authorities = Authorities::of(found.certs);
+    if authorities.is_empty() {
         let cause = found.errors.first().map(|error| format!(" ({error})")).unwrap_or_default();
         return Err(io::Error::other(format!("found no CA for S3{cause}: set AWS_CA_BUNDLE to a PEM file")));
     }
-    let builder = ClientConfig::builder_with_provider(Arc::new(provider()));
-    let builder = builder.with_safe_default_protocol_versions().map_err(io::Error::other)?;
-    Ok(Arc::new(builder.with_root_certificates(roots).with_no_client_auth()))
+    Ok(Arc::new(Outgoing::trusting(authorities).into_config(None)))
 }
