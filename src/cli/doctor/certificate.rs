@@ -1,4 +1,4 @@
-//! Checks the validity period of the certificates in a PEM file.
+//! Checks the certificates in a PEM file: their validity periods, and their chain.
 
 use std::io;
 use std::path::Path;
@@ -6,14 +6,29 @@ use std::path::Path;
 use x509_parser::pem::Pem;
 use x509_parser::time::ASN1Time;
 
+use super::trust::{BOTH_PURPOSES, Chain, Verdict};
 use super::{Finding, Problem};
 use crate::server::tls::expiry::SOON_DAYS;
+use crate::server::tls::x509::Authorities;
 
 const DAY_SECONDS: i64 = 86_400;
 
 /// The remedy for an expired certificate.
 pub(super) const RENEW: &str =
     "Replace the certificate file; members reload it at once. `dkv cert` can issue a new certificate";
+
+/// The remedy for a refused chain, after a reason that says what to correct.
+pub(super) const REISSUE: &str = "Replace the file of the named certificate; members reload it at once";
+
+/// The finding if the CAs of `--cacert` refuse the first certificate of the file, unless [`examine`] has the cause.
+pub(super) fn examine_chain(path: &Path, authorities: &Authorities) -> Option<Finding> {
+    let certificates = crate::server::tls::certificates(path).ok()?;
+    let chain = Chain { place: path.display().to_string(), certificates, purposes: &BOTH_PURPOSES };
+    match chain.check(authorities) {
+        Verdict::Refused(refusal) if refusal.is_out_of_date() => None,
+        verdict => chain.finding(verdict, "--cacert"),
+    }
+}
 
 /// # Errors
 /// The file cannot be read.

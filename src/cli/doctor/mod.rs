@@ -13,6 +13,8 @@
 //! repair         the settings for joining and replacement
 //! slowness       the disks and links that members report as slow
 //! certificate    the validity period of a certificate
+//! trust          whether the CAs of a file accept a certificate
+//! upgrade        the certificates that members of an older release use, and that this release refuses
 //! ```
 //!
 //! Left out: divergence between members under constant writes, because hashes are compared at equal revisions
@@ -28,6 +30,8 @@ mod members;
 mod regions;
 mod repair;
 mod slowness;
+mod trust;
+mod upgrade;
 
 use std::path::Path;
 use std::{fmt, io};
@@ -113,6 +117,10 @@ pub(crate) enum Problem {
     ExpiringCertificate,
     /// A certificate is malformed or not valid yet.
     UnusableCertificate,
+    /// A trusted CA has signed the certificate, but its chain breaks a rule.
+    RefusedCertificate,
+    /// A certificate may be refused, depending on how it is used.
+    DoubtfulCertificate,
     /// Dead voters should be replaced, but no spare is alive.
     NoSpare,
     /// Any process can join the cluster.
@@ -141,6 +149,7 @@ impl Problem {
         use Problem::{CriticalRegion, MissingReplica, MixedReleases, NoSpare, OpenJoin, OpenPeerPort};
         matches!(self, NoSpare | OpenJoin | OpenPeerPort | CriticalRegion | MissingReplica | MixedReleases)
             || matches!(self, Problem::SlowDisk | Problem::SlowLink | Problem::NoBackupTarget | Problem::Etcd)
+            || self == Problem::DoubtfulCertificate
     }
 }
 
@@ -177,6 +186,8 @@ impl fmt::Display for Problem {
             Problem::ExpiredCertificate => "expired certificate",
             Problem::ExpiringCertificate => "expiring certificate",
             Problem::UnusableCertificate => "unusable certificate",
+            Problem::RefusedCertificate => "refused certificate",
+            Problem::DoubtfulCertificate => "doubtful certificate",
             Problem::MissingReplica => "missing replica",
             Problem::NoSpare => "no spare",
             Problem::OpenJoin => "open join",
@@ -332,6 +343,9 @@ pub(crate) fn examine(
     for file in files {
         let found = certificate::examine(Path::new(file));
         findings.extend(found.map_err(|source| DoctorError::Read { path: file.clone(), source })?);
+        if let Some(authorities) = credentials.authorities()? {
+            findings.extend(certificate::examine_chain(Path::new(file), &authorities));
+        }
     }
     let mut examined = Vec::new();
     for place in directories {

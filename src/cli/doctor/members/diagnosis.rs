@@ -5,7 +5,7 @@ use std::fmt;
 
 use super::{Answer, Answers, DIVERGENCE_REMEDY, answer_at};
 use crate::cli::backups::BackupReport;
-use crate::cli::doctor::certificate::RENEW;
+use crate::cli::doctor::certificate::{REISSUE, RENEW};
 use crate::cli::doctor::{Finding, Problem, slowness};
 use crate::cli::output::member_table::label;
 use crate::core::host::address::Address;
@@ -48,6 +48,11 @@ fn is_timeout(cause: &Unreachable) -> bool {
 
 fn is_expired(cause: &Unreachable) -> bool {
     matches!(cause, Unreachable::Handshake(error) if error.is_expired())
+}
+
+/// Whether a trusted CA has signed the member's certificate, but its chain breaks a rule.
+pub(super) fn is_refused(cause: &Unreachable) -> bool {
+    matches!(cause, Unreachable::Handshake(error) if error.refusal().is_some())
 }
 
 /// Returns the findings, and whether any of them may be transient. `reached` is the highest applied index of
@@ -213,6 +218,8 @@ fn refusal(peer: &RefusedPeer, members: &[Member]) -> Finding {
 fn silence(member: u64, members: &[Member], reason: &SilentMember<'_>) -> Finding {
     let (problem, remedy) = if reason.failed_with(is_expired) {
         (Problem::ExpiredCertificate, RENEW)
+    } else if reason.failed_with(is_refused) {
+        (Problem::RefusedCertificate, REISSUE)
     } else if reason.failed_with(is_timeout) {
         (
             Problem::SilentMember,
@@ -285,6 +292,8 @@ fn no_answers(answers: &Answers) -> Finding {
     let mut causes = answers.values().filter_map(|answer| answer.as_ref().err());
     let (problem, remedy) = if causes.clone().any(is_expired) {
         (Problem::ExpiredCertificate, RENEW)
+    } else if causes.clone().any(is_refused) {
+        (Problem::RefusedCertificate, REISSUE)
     } else if causes
         .clone()
         .any(|cause| matches!(cause, Unreachable::Denied(status) if status.message().ends_with(NO_LEADER)))

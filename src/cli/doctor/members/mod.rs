@@ -16,7 +16,7 @@ use super::engines::MemberEngine;
 use super::groups::{self, Host};
 use super::legacy::{is_first_release, parse_legacy_status};
 use super::levels::LevelReport;
-use super::{Finding, regions, repair};
+use super::{Finding, regions, repair, upgrade};
 use crate::cli::backups::BackupReport;
 use crate::core::host::address::Address;
 use crate::server::client::{self, Endpoints, NO_LEADER, Unreachable, call, call_with_metadata, is_denied};
@@ -108,6 +108,7 @@ pub(super) async fn examine(members: &Endpoints, findings: &mut Vec<Finding>) ->
         if !is_transient || Instant::now() >= end {
             findings.extend(found);
             findings.extend(of_etcd);
+            findings.extend(upgrade::examine(before_upgrade(&answers), &members.credentials).await);
             let furthest =
                 answers.values().flatten().max_by_key(|answer| answer.status.raft_applied_index)?;
             let own = answers.values().flatten().filter(|answer| answer.cluster() == furthest.cluster());
@@ -132,6 +133,21 @@ pub(super) async fn examine(members: &Endpoints, findings: &mut Vec<Finding>) ->
         }
         sleep(PAUSE).await;
     }
+}
+
+/// The addresses of the members that have, or may have, the earlier rules for certificates.
+fn before_upgrade(answers: &Answers) -> Vec<Address> {
+    let mut addresses = Vec::new();
+    for (address, answer) in answers {
+        let may_be_earlier = match answer {
+            Ok(answer) => upgrade::has_earlier_rules(answer.problems.release.as_deref()),
+            Err(cause) => diagnosis::is_refused(cause),
+        };
+        if may_be_earlier {
+            addresses.push(Address::of(address));
+        }
+    }
+    addresses
 }
 
 /// Examines the data groups of the cluster of `furthest`, if it is sharded.
@@ -207,7 +223,7 @@ async fn query(address: &str, members: &Endpoints) -> Result<Answer, Unreachable
         {
             return Unreachable::Denied(status);
         }
-        Unreachable::Closed { may_need_certificate: members.credentials.may_need_certificate() }
+        Unreachable::Closed { tls_hint: members.credentials.closing_hint() }
     };
     timeout(client::request_timeout(), channel.log_in()).await.map_err(silent)?.map_err(refused)?;
     let before = SystemTime::now();
