@@ -5,9 +5,23 @@ use std::io::Write;
 use std::net::TcpStream;
 
 use dkv::tls::{Credentials, Files};
+use rcgen::{CertificateParams, DistinguishedName, DnType, Issuer, KeyPair};
 use tokio::io::AsyncReadExt;
 
 use crate::kit::{Member, Scratch, free_address, make_certificates, serve_command};
+
+/// Writes `below.crt` and `below.key`: a certificate that the member `a` has signed, followed by that of `a`.
+fn sign_as_member(scratch: &Scratch) {
+    let read = |name: &str| fs::read_to_string(scratch.join(name)).expect("the file exists");
+    let mut member = CertificateParams::default();
+    member.distinguished_name = DistinguishedName::new();
+    member.distinguished_name.push(DnType::CommonName, "a");
+    let member = Issuer::new(member, KeyPair::from_pem(&read("certs/a.key")).expect("the key is valid"));
+    let key = KeyPair::generate().expect("there is randomness");
+    let below = CertificateParams::default().signed_by(&key, &member).expect("the key signs");
+    fs::write(scratch.join("below.crt"), below.pem() + &read("certs/a.crt")).expect("the disk has space");
+    fs::write(scratch.join("below.key"), key.serialize_pem()).expect("the disk has space");
+}
 
 #[tokio::test]
 async fn refused_handshakes_are_logged_with_a_remedy() {
@@ -18,6 +32,7 @@ async fn refused_handshakes_are_logged_with_a_remedy() {
     fs::create_dir(&other).expect("the disk has space");
     make_certificates(scratch.path());
     make_certificates(&other);
+    sign_as_member(&scratch);
     let mut command = serve_command(scratch.path(), &clients, &peers);
     for prefix in ["", "peer-"] {
         let flags = ["cert-file=certs/a.crt", "key-file=certs/a.key", "trusted-ca-file=certs/ca.crt"];
@@ -28,7 +43,7 @@ async fn refused_handshakes_are_logged_with_a_remedy() {
     for address in [&clients, &peers] {
         for (own, authority, remedy) in [
             ("other/certs/a", "certs/ca.crt", "Issue the certificate from the trusted CA"),
-            ("certs/ca", "certs/ca.crt", "A CA certificate cannot identify a member or client"),
+            ("below", "certs/ca.crt", "the issuer \"CN=a\" cannot sign certificates"),
             ("certs/a", "other/certs/ca.crt", "The other end refused this member's certificate"),
         ] {
             let [certificate, key] = ["crt", "key"].map(|kind| scratch.join(format!("{own}.{kind}")));

@@ -1,4 +1,5 @@
 //! Tests of TLS on the client port and the peer port.
 
+mod chains;
 mod flags;
 mod handshakes;
