@@ -13,10 +13,11 @@ use std::io;
 
 use super::bolt::writer::Writer as DatabaseWriter;
 use super::bolt::{Database, corrupt};
-use crate::core::codec::{DecodeError, Reader, Wire, Writer};
-use crate::core::kv::Key;
+use crate::core::codec::{DecodeError, Reader, Wire, Writer, from_bytes};
+use crate::core::kv::{EngineError, Key};
 use crate::core::machine::{
-    Level, Meta, RATE_LIMITS_ROW, Row, RowChange, Table, Tables, commit_rows, is_quota_row, recount_quotas,
+    Level, Meta, QuotaState, RATE_LIMITS_ROW, RateLimit, Row, RowChange, Setting, Table, Tables, commit_rows,
+    is_quota_row, recount_quotas,
 };
 use crate::core::{auth, geo};
 use crate::server::node::{StoredEngine, backup};
@@ -91,9 +92,25 @@ pub(super) fn read(database: &Database<'_>, store: &mut StoredEngine) -> io::Res
         }
         Ok(commit_rows(store, vec![RowChange::new(table, key, Some(row))])?)
     })?;
+    decode_state(store).map_err(|error| corrupt(error.reason))?;
     // etcd may have changed the keys since the usage was stored.
     recount_quotas(store)?;
     Ok(header.map_or(0, |header| header.accounts_version.min(ACCOUNTS_VERSION_MAX)))
+}
+
+/// Decodes the rows that a member trusts. A malformed one must fail the conversion, and not the member's start.
+///
+/// These rows are in memory, so no error here is one of the disk.
+fn decode_state(store: &StoredEngine) -> Result<(), EngineError> {
+    // The reader of the settings asserts that their row was checked.
+    if let Some(row) = store.row(Table::Meta, SETTINGS_ROW)? {
+        let malformed = |error| EngineError { reason: format!("the settings are malformed: {error}") };
+        from_bytes::<Vec<Setting>>(&row.bytes).map_err(malformed)?;
+    }
+    QuotaState::all(store)?;
+    RateLimit::all(store)?;
+    geo::State::of(store)?;
+    Ok(())
 }
 
 fn raise_level(store: &mut StoredEngine, number: u8) -> io::Result<()> {
