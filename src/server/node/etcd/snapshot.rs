@@ -76,19 +76,20 @@ pub(crate) fn status(file: &File, progress: Progress<'_>) -> io::Result<Status> 
     let mut status = Status { total_size: database.size_bytes(), ..Status::default() };
     let mut sum = Crc32c::new();
     let mut done_bytes = 0;
-    for bucket in database.buckets()? {
-        sum = sum.update(bucket.as_bytes());
-        database.for_each(&bucket, &mut |key, value| {
-            sum = sum.update(key).update(value);
-            status.total_key += 1;
-            if bucket == "key" {
-                status.revision = RowKey::decode(key)?.revision.0;
-            }
-            done_bytes += (key.len() + value.len()) as u64;
-            progress(done_bytes, status.total_size);
-            Ok(())
-        })?;
-    }
+    database.for_all(|bucket, row| {
+        let Some((key, value)) = row else {
+            sum = sum.update(bucket.as_bytes());
+            return Ok(());
+        };
+        sum = sum.update(key).update(value);
+        status.total_key += 1;
+        if bucket == "key" {
+            status.revision = RowKey::decode(key)?.revision.0;
+        }
+        done_bytes += (key.len() + value.len()) as u64;
+        progress(done_bytes, status.total_size);
+        Ok(())
+    })?;
     Ok(Status { hash: sum.finish(), ..status })
 }
 

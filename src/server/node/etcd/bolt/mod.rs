@@ -133,14 +133,18 @@ impl<'a> Database<'a> {
         self.pages * self.page_bytes
     }
 
-    /// The names of the buckets, in order.
-    pub(super) fn buckets(&self) -> io::Result<Vec<String>> {
-        let mut names = Vec::new();
-        self.walk(self.root, &mut |name, _| {
-            names.push(String::from_utf8(name.to_vec()).map_err(corrupt)?);
-            Ok(())
-        })?;
-        Ok(names)
+    /// Visits all buckets in order: each one first without a row, and then with each of its rows.
+    pub(super) fn for_all(
+        &self,
+        mut visit: impl FnMut(&str, Option<(&[u8], &[u8])>) -> io::Result<()>,
+    ) -> io::Result<()> {
+        // All buckets share this set. Otherwise each of many buckets could name one large tree.
+        let mut seen = PageSet::new(self.pages)?;
+        self.walk(self.root, &mut PageSet::new(self.pages)?, &mut |name, value| {
+            let bucket = str::from_utf8(name).map_err(corrupt)?;
+            visit(bucket, None)?;
+            self.walk_bucket(bucket, value, &mut seen, &mut |key, value| visit(bucket, Some((key, value))))
+        })
     }
 
     /// The number of the latest transaction.
@@ -151,7 +155,7 @@ impl<'a> Database<'a> {
     /// The value that describes a bucket, if it exists.
     fn find(&self, bucket: &str) -> io::Result<Option<Vec<u8>>> {
         let mut found = None;
-        self.walk(self.root, &mut |name, value| {
+        self.walk(self.root, &mut PageSet::new(self.pages)?, &mut |name, value| {
             if name == bucket.as_bytes() {
                 found = Some(value.to_vec());
             }
@@ -179,6 +183,17 @@ impl<'a> Database<'a> {
     pub(super) fn for_each(&self, bucket: &str, visit: Visitor<'_>) -> io::Result<()> {
         let value =
             self.find(bucket)?.ok_or_else(|| corrupt(format_args!("the bucket {bucket:?} is missing")))?;
+        self.walk_bucket(bucket, &value, &mut PageSet::new(self.pages)?, visit)
+    }
+
+    /// Visits the rows of the bucket that `value` describes.
+    fn walk_bucket(
+        &self,
+        bucket: &str,
+        value: &[u8],
+        seen: &mut PageSet,
+        visit: Visitor<'_>,
+    ) -> io::Result<()> {
         let mut last = Vec::new();
         let visit: Visitor<'_> = &mut |key, value| {
             if *key <= *last {
@@ -187,17 +202,16 @@ impl<'a> Database<'a> {
             key.clone_into(&mut last);
             visit(key, value)
         };
-        match number(&value, 0, 8)? {
+        match number(value, 0, 8)? {
             0 => visit_leaf(value.get(BUCKET_HEADER_BYTES..).unwrap_or_default(), visit),
-            root => self.walk(root, visit),
+            root => self.walk(root, seen, visit),
         }
     }
 
-    fn walk(&self, root: u64, visit: Visitor<'_>) -> io::Result<()> {
+    fn walk(&self, root: u64, seen: &mut PageSet, visit: Visitor<'_>) -> io::Result<()> {
         let mut pending = vec![root];
-        let mut seen = PageSet::new(self.pages)?;
         while let Some(id) = pending.pop() {
-            let page = self.page(id, &mut seen)?;
+            let page = self.page(id, seen)?;
             if number(&page, 8, 2)? == BRANCH {
                 for element in elements(&page)?.rev() {
                     pending.push(number(&page, element + 8, 8)?);
