@@ -112,11 +112,13 @@ pub use self::sim::cluster;
 #[doc(hidden)]
 pub use self::sim::recording;
 
-/// What only the models and the tests need of the core. No promise of compatibility covers it.
+/// What only the models and the tests need. No promise of compatibility covers it.
 #[doc(hidden)]
 pub mod policy {
     pub use crate::core::requests::*;
     pub use crate::core::storage::*;
+    #[cfg(feature = "server")]
+    pub use crate::server::node::etcd::trial::EtcdReadings;
 }
 
 /// The name in release 0.1.1.

@@ -8,6 +8,7 @@
 //! | `source` | decides whether a member can start from a data directory of etcd |
 //! | `layout` | where dkv's files are in such a directory |
 //! | `scratch` | temporary directories for the conversions |
+//! | `trial` | runs all readers, for the tests and the fuzzer |
 
 mod bolt;
 pub(crate) mod export;
@@ -16,4 +17,5 @@ pub(crate) mod layout;
 pub(crate) mod scratch;
 pub(crate) mod snapshot;
 pub(crate) mod source;
+pub(crate) mod trial;
 mod wal;

@@ -2,6 +2,7 @@
 
 mod corruption;
 mod follower_restarts;
+mod generated_etcd_files;
 mod levels;
 mod little_memory;
 mod membership;
