@@ -5,6 +5,7 @@ mod etcd;
 mod etcd_clients;
 mod forwarded_responses;
 mod gateway_chunks;
+mod generated_requests;
 mod history;
 mod hostile;
 mod large_store;
