@@ -68,9 +68,7 @@ pub(super) fn merge<R: Rules>(
     }
     // Only at the end of the feed does this cluster have every write that the source's frontier covers.
     if batch.is_complete && !is_partial {
-        for stamp in &batch.frontier.stamps {
-            space.frontier.advance(*stamp);
-        }
+        space.frontier.advance_to(&batch.frontier);
     }
 
     let merged = steps.iter().filter(|step| step.write.is_some()).count();

@@ -6,6 +6,7 @@
 //! `R` holds the rules that a checker replaces to inject a bug.
 
 use alloc::vec::Vec;
+use core::cmp::Reverse;
 use core::fmt;
 use core::time::Duration;
 
@@ -60,6 +61,14 @@ impl Frontier {
             Ok(at) => self.stamps[at] = self.stamps[at].max(stamp),
             Err(at) => self.stamps.insert(at, stamp),
         }
+    }
+
+    /// Makes the frontier cover all stamps of another cluster's, which may be long and out of order.
+    pub(super) fn advance_to(&mut self, other: &Frontier) {
+        // To insert them one by one could take quadratic time, while every member applies nothing else.
+        self.stamps.extend(&other.stamps);
+        self.stamps.sort_by_key(|stamp| (stamp.origin, Reverse(stamp.time)));
+        self.stamps.dedup_by_key(|stamp| stamp.origin);
     }
 }
 
