@@ -8,10 +8,10 @@ use tonic::Status;
 
 use super::{FEATURE, LockService, as_in_etcd};
 use crate::core::auth::{Caller, Need, Shipped, permits};
-use crate::core::kv::{KeyRange, LeaseId, Revision};
+use crate::core::kv::{KeyRange, LeaseId, Revision, View};
 use crate::core::machine::lock::{self, Candidate, Next};
 use crate::server::api::errors;
-use crate::server::api::errors::takeover::require_serving;
+use crate::server::api::errors::takeover::{require_serving, timed_out};
 use crate::server::api::grpc::budget::{Held, Share};
 use crate::server::api::grpc::walk::Walk;
 use crate::server::api::member::caller::{self, HeldKeys};
@@ -102,6 +102,10 @@ impl Call {
             Some(view) => view,
             None => service.member.read_keys().await?,
         };
+        // During a takeover, etcd has named that revision. A faulty or restored etcd may never reach it.
+        if view.position().revision < self.candidate.written {
+            return Err(timed_out());
+        }
         loop {
             view = match self.step(view, share).await? {
                 Next::Watch(watchers) => {
