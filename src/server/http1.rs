@@ -11,12 +11,14 @@ use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::task::JoinSet;
 
+use super::outside;
+
 /// Sends requests with bodies of the type `B`, one at a time. Dropping it closes the socket.
 pub(crate) struct Connection<B = String> {
     sender: SendRequest<B>,
     host: HeaderValue,
     /// Moves the bytes. Its result is not read: a request in progress gets its error, and a later one "channel closed".
-    _driver: JoinSet<hyper::Result<()>>,
+    _driver: JoinSet<()>,
 }
 
 impl<B> Connection<B>
@@ -32,7 +34,7 @@ where
     {
         let host = HeaderValue::from_str(host).map_err(io::Error::other)?;
         let (sender, driver) = handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
-        Ok(Connection { sender, host, _driver: JoinSet::from_iter([driver]) })
+        Ok(Connection { sender, host, _driver: JoinSet::from_iter([outside::inherit(driver)]) })
     }
 
     /// Sends a request, and returns when the head of the response has arrived.

@@ -9,6 +9,7 @@
 //! | [`handoff`] | the queues between the threads |
 //! | [`proto`], [`tls`], [`http1`] | the gRPC definitions; TLS; the HTTP/1 client |
 //! | [`threads`] | starts threads, and reports their panics |
+//! | [`outside`] | confines a panic in the client of an outside service to its job |
 
 #[doc(hidden)]
 pub mod api;
@@ -18,6 +19,7 @@ pub mod embed;
 pub mod handoff;
 pub(crate) mod http1;
 pub mod node;
+pub(crate) mod outside;
 pub(crate) mod proto;
 pub(crate) mod threads;
 pub mod tls;

@@ -2,6 +2,7 @@
 //!
 //! A member that has lost a thread or a task could still pass its probes while it applies nothing. A panic may also leave
 //! shared state half changed. So every panic stops the member, even one in a task that serves a single request.
+//! The only exception is a panic behind a [boundary](super::outside).
 //!
 //! Tokio catches the panic of a task, and libraries start tasks of their own. Only a panic hook sees all of them. The
 //! hook finds the member through the [`Supervisor`] of the panicking thread, which each thread inherits from its parent.
@@ -18,6 +19,8 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::timeout;
+
+use super::outside;
 
 /// As much as a main thread has. Nested transactions need it.
 const LARGE_STACK_BYTES: usize = 8 << 20;
@@ -184,6 +187,10 @@ async fn keep_hook<N>() -> N {
 }
 
 fn report(info: &PanicHookInfo<'_>, earlier: &dyn Fn(&PanicHookInfo<'_>)) {
+    // The boundary logs such a panic. The earlier hook might end the process, or block the thread on a full pipe.
+    if outside::claim(info) {
+        return;
+    }
     // A thread may panic while its thread-local values are being destroyed.
     let of_thread = OF_THREAD.try_with(|own| own.get().cloned()).ok().flatten();
     let Some(Supervisor(panics)) = of_thread.or_else(|| OF_PROCESS.get().cloned()) else {

@@ -9,7 +9,8 @@
 //! soft limit on open files to the hard limit.
 //!
 //! A panic in one of its threads or tasks stops the member, and [`Member::failed`] returns it. For that, the first member
-//! installs a panic hook, which passes every panic on to the program's own hook.
+//! installs a panic hook, which passes every panic on to the program's own hook. The exception is a panic in a member's
+//! client of an outside service, such as S3. That only fails the client's job, and is logged.
 //!
 //! # How a member starts
 //!

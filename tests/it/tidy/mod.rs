@@ -32,10 +32,11 @@ const USERS_OF_LAB: &[&str] = &["src/cli/commands/mod.rs", "src/cli/commands/up.
 const ARROWS: &[(&str, &str)] = &[
     ("random", ""),
     ("handoff", "host"),
-    ("threads", ""),
+    ("outside", ""),
+    ("threads", "outside"),
     ("tls", "threads"),
     ("proto", ""),
-    ("http1", ""),
+    ("http1", "outside"),
     ("raft", ""),
     ("kv", "raft"),
     ("codec", "raft kv replica"),
@@ -59,11 +60,11 @@ const ARROWS: &[(&str, &str)] = &[
     ("recording", "raft kv codec replica cluster"),
     (
         "node",
-        "raft kv codec machine state_machine shard geo auth takeover checkpoint replica host apply storage requests handoff tls proto http1 threads",
+        "raft kv codec machine state_machine shard geo auth takeover checkpoint replica host apply storage requests handoff tls proto http1 threads outside",
     ),
     (
         "api",
-        "raft kv codec machine state_machine shard geo auth takeover replica storage requests node handoff tls proto http1 client threads",
+        "raft kv codec machine state_machine shard geo auth takeover replica storage requests node handoff tls proto http1 client threads outside",
     ),
     ("client", "kv tls proto"),
     ("embed", "raft kv machine shard replica storage requests node api proto client tls threads"),
@@ -73,7 +74,7 @@ const ARROWS: &[(&str, &str)] = &[
     ),
     (
         "cli",
-        "embed raft kv codec machine state_machine checkpoint replica host node api tls proto http1 client shard geo auth takeover threads",
+        "embed raft kv codec machine state_machine checkpoint replica host node api tls proto http1 client shard geo auth takeover threads outside",
     ),
 ];
 

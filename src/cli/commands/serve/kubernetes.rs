@@ -11,6 +11,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
+use crate::server::outside::Boundary;
 use crate::server::{http1, tls};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -57,6 +58,10 @@ impl ApiServer {
     }
 
     pub(super) async fn scale(&self, set: &str) -> Result<Scale, ScaleError> {
+        Boundary::new("Kubernetes' API").call(self.read_scale(set)).await.map_err(io::Error::from)?
+    }
+
+    async fn read_scale(&self, set: &str) -> Result<Scale, ScaleError> {
         let namespace = self.read("namespace")?;
         let path = format!("/apis/apps/v1/namespaces/{namespace}/statefulsets/{set}/scale");
         let response =
@@ -64,7 +69,9 @@ impl ApiServer {
         let (status, body) =
             response.map_err(|error| io::Error::other(format!("{}: {error}", self.address)))?;
         match status.as_u16() {
-            200 => Ok(serde_json::from_slice(&body).map_err(io::Error::other)?),
+            // The error may quote the answer, so it is cut.
+            200 => serde_json::from_slice(&body)
+                .map_err(|error| io::Error::other(format!("{:.300}", error.to_string())).into()),
             401 | 403 | 404 => Err(ScaleError::Denied(status)),
             _ => Err(io::Error::other(format!("the API server answered {status}")).into()),
         }

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tokio::time::sleep;
-use tonic::Streaming;
 
 use super::remote::{Remote, RemoteError, in_time};
 use crate::core::codec::{DecodeError, from_bytes, to_bytes};
@@ -19,6 +18,7 @@ use crate::server::api::errors;
 use crate::server::client::LinkAccess;
 use crate::server::node::client::{Client, clock_micros};
 use crate::server::node::metrics::pullers::{Activity, SharedProgress};
+use crate::server::outside::Responses;
 use crate::server::proto::dkv::{PullRequest, Pulled};
 
 /// The least time between two log lines about lost writes, and how much of a key they show.
@@ -158,7 +158,7 @@ fn explain(reason: Hold) -> String {
 }
 
 /// Waits for a batch, and adds those that have arrived behind it. Each comes with the time at which it was read.
-async fn receive(stream: &mut Streaming<Pulled>) -> Result<Vec<(Batch, u64)>, PullError> {
+async fn receive(stream: &mut Responses<Pulled>) -> Result<Vec<(Batch, u64)>, PullError> {
     let first = in_time(stream.message()).await?.ok_or(PullError::Ended)?;
     let mut size_bytes = first.batch.len();
     let mut round = vec![first];

@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
-use tonic::{Code, Request, Status, Streaming};
+use tonic::{Code, Request, Status};
 
 use crate::server::client::{
     Connection, Dialer, LinkAccess, LinkTlsError, Token, UserFile, UserFileError, call, call_streaming,
     cause, is_denied,
 };
+use crate::server::outside::{Boundary, Panicked, Responses};
 use crate::server::proto::dkv::{Hello, PullRequest, Pulled};
 use crate::server::proto::method;
 
@@ -22,6 +23,9 @@ const WINDOW_BYTES: u32 = 8 << 20;
 
 /// More than any batch.
 const MESSAGE_BYTES_MAX: usize = 16 << 20;
+
+/// More than the prefixes and links of any cluster take in a `Hello`.
+const HELLO_BYTES_MAX: usize = 64 << 10;
 
 /// How much of the other end's error message is kept.
 const MESSAGE_CHARS_MAX: usize = 240;
@@ -79,8 +83,15 @@ impl From<tonic::transport::Error> for RemoteError {
     }
 }
 
+impl From<Panicked> for RemoteError {
+    fn from(panic: Panicked) -> RemoteError {
+        RemoteError::Connection(panic.to_string())
+    }
+}
+
 /// A connection to a member of another cluster. It keeps its own token, because each login reads the user file again.
 pub(super) struct Remote {
+    boundary: Boundary,
     connection: Connection,
     user: Option<UserFile>,
     token: Token,
@@ -96,12 +107,16 @@ impl Remote {
         }
         let endpoint =
             Dialer::new(url, config).map_err(|error| RemoteError::Connection(error.to_string()))?;
+        let boundary = Boundary::new("a link");
         let endpoint = endpoint.with(|http2| {
-            http2.initial_stream_window_size(WINDOW_BYTES).initial_connection_window_size(WINDOW_BYTES)
+            http2
+                .executor(boundary.clone())
+                .initial_stream_window_size(WINDOW_BYTES)
+                .initial_connection_window_size(WINDOW_BYTES)
         });
-        let channel = in_time(endpoint.connect()).await?;
+        let channel = in_time(boundary.call(endpoint.connect())).await??;
         let connection = Connection::from(channel).with_response_limit(MESSAGE_BYTES_MAX);
-        let mut remote = Remote { connection, user: access.user.clone(), token: Token::default() };
+        let mut remote = Remote { boundary, connection, user: access.user.clone(), token: Token::default() };
         remote.log_in().await.map(|()| remote)
     }
 
@@ -109,7 +124,7 @@ impl Remote {
         let Some(user) = self.user.clone() else { return Ok(()) };
         let read = spawn_blocking(move || user.read()).await;
         let user = read.map_err(|error| RemoteError::Connection(error.to_string()))??;
-        self.token = in_time(self.connection.authenticate(&user)).await?;
+        self.token = in_time(self.boundary.call(self.connection.authenticate(&user))).await??;
         Ok(())
     }
 
@@ -120,11 +135,13 @@ impl Remote {
     }
 
     pub(super) async fn hello(&mut self) -> Result<Hello, RemoteError> {
-        in_time(call::<(), _>(self.connection.clone(), method::geo::HELLO, self.with_token(()))).await
+        let connection = self.connection.clone().with_response_limit(HELLO_BYTES_MAX);
+        let hello = call::<(), _>(connection, method::geo::HELLO, self.with_token(()));
+        Ok(in_time(self.boundary.call(hello)).await??)
     }
 
     /// Opens a stream of batches. The token may have expired during an earlier stream.
-    pub(super) async fn pull(&mut self, request: PullRequest) -> Result<Streaming<Pulled>, RemoteError> {
+    pub(super) async fn pull(&mut self, request: PullRequest) -> Result<Responses<Pulled>, RemoteError> {
         match self.try_pull(request.clone()).await {
             Err(RemoteError::Denied(_)) if self.user.is_some() => self.log_in().await?,
             opened => return opened,
@@ -132,7 +149,8 @@ impl Remote {
         self.try_pull(request).await
     }
 
-    async fn try_pull(&self, request: PullRequest) -> Result<Streaming<Pulled>, RemoteError> {
-        in_time(call_streaming(self.connection.clone(), method::geo::PULL, self.with_token(request))).await
+    async fn try_pull(&self, request: PullRequest) -> Result<Responses<Pulled>, RemoteError> {
+        let opening = call_streaming(self.connection.clone(), method::geo::PULL, self.with_token(request));
+        in_time(self.boundary.open(opening)).await
     }
 }

@@ -8,12 +8,17 @@ use std::time::Duration;
 use prost::Message;
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::timeout;
-use tonic::Status;
+use tonic::{Request, Status};
 
+use super::capped::Capped;
 use crate::core::kv::{LeaseId, Revision};
+use crate::core::machine::FOREIGN_REVISION_MAX;
 use crate::core::takeover::{AccountsMark, Alarm};
 use crate::server::api::errors;
-use crate::server::client::{Connection, Dialer, LinkAccess, Login, call, call_each, cause, is_denied};
+use crate::server::client::{
+    Connection, Dialer, LinkAccess, Login, call, call_continued, call_each, call_streaming, cause, is_denied,
+};
+use crate::server::outside::{Boundary, Responses};
 use crate::server::proto::{self, AlarmAction, AlarmType, EtcdVersion, ResponseHeader, method};
 
 /// How long etcd may take for a call of the takeover itself.
@@ -26,6 +31,15 @@ const CONNECTION_WINDOW_BYTES: u32 = 4 * STREAM_WINDOW_BYTES;
 /// More than the reply to any write that a member admits.
 const RESPONSE_BYTES_MAX: usize = 256 << 20;
 
+/// The most that a list of leases, users or keys may have.
+const LIST_BYTES_MAX: usize = 64 << 20;
+
+/// The most that any other answer to the takeover itself may have. Many such calls run at once.
+const ANSWER_BYTES_MAX: usize = 256 << 10;
+
+/// etcd sends a snapshot in chunks of 32 KiB.
+const CHUNK_BYTES_MAX: usize = 4 << 20;
+
 /// The first release with the fixes for etcd's issues 18089 and 19179.
 const FIRST_WITH_ALL_DELETES: EtcdVersion = EtcdVersion::new(5, 18);
 
@@ -35,12 +49,13 @@ const LOOKUPS_MAX: usize = 64;
 /// How much of etcd's error message is kept.
 const MESSAGE_CHARS_MAX: usize = 240;
 
-/// A connection to a member of etcd.
+/// A connection to a member of etcd. After a panic of its client every call fails, so the next probe replaces it.
 pub(crate) struct Etcd {
     pub(crate) url: String,
     /// The cluster id that the answers must have.
     pub(crate) cluster: u64,
-    pub(crate) connection: Connection,
+    boundary: Boundary,
+    connection: Connection,
 }
 
 impl Etcd {
@@ -51,18 +66,34 @@ impl Etcd {
         let prepared =
             spawn_blocking(move || prepare(address, &access)).await.map_err(|_| errors::stopped())?;
         let (endpoint, login) = prepared.map_err(Status::unavailable)?;
-        let connect = async { endpoint.connect().await.map_err(|error| Status::unavailable(cause(&error))) };
-        let connection = login.over(url, in_time(connect).await?).with_response_limit(RESPONSE_BYTES_MAX);
-        Ok(Etcd { url: url.to_owned(), cluster, connection })
+        let boundary = Boundary::new("etcd");
+        let endpoint = endpoint.with(|http2| http2.executor(boundary.clone()));
+        let connect = async {
+            boundary.call(endpoint.connect()).await?.map_err(|error| Status::unavailable(cause(&error)))
+        };
+        let connection = login.over(url, in_time(connect).await?);
+        Ok(Etcd { url: url.to_owned(), cluster, boundary, connection })
     }
 
-    /// Makes one call. The caller limits its time.
+    fn limited(&self, bytes_max: usize) -> Connection {
+        self.connection.clone().with_response_limit(bytes_max)
+    }
+
+    async fn call_within<I, O>(&self, bytes_max: usize, method: &'static str, request: I) -> Result<O, Status>
+    where
+        I: Message + Clone + 'static,
+        O: Message + Default + 'static,
+    {
+        self.boundary.call(call::<I, O>(self.limited(bytes_max), method, request)).await?
+    }
+
+    /// Makes one call for a client. The caller limits its time.
     pub(crate) async fn call<I, O>(&self, method: &'static str, request: I) -> Result<O, Status>
     where
         I: Message + Clone + 'static,
         O: Message + Default + 'static,
     {
-        call::<I, O>(self.connection.clone(), method, request).await
+        self.call_within(RESPONSE_BYTES_MAX, method, request).await
     }
 
     /// Makes one call within [`ANSWER_TIMEOUT`].
@@ -71,7 +102,40 @@ impl Etcd {
         I: Message + Clone + 'static,
         O: Message + Default + 'static,
     {
-        in_time(self.call(method, request)).await
+        in_time(self.call_within(ANSWER_BYTES_MAX, method, request)).await
+    }
+
+    /// As [`ask`](Etcd::ask), for an answer that may be long.
+    pub(crate) async fn list<I, O>(&self, method: &'static str, request: I) -> Result<O, Status>
+    where
+        I: Message + Clone + 'static,
+        O: Message + Default + 'static,
+    {
+        in_time(self.call_within(LIST_BYTES_MAX, method, request)).await
+    }
+
+    /// Reads keys within [`ANSWER_TIMEOUT`].
+    pub(crate) async fn range(&self, request: proto::RangeRequest) -> Result<proto::RangeResponse, Status> {
+        self.list::<_, Capped<_>>(method::kv::RANGE, request).await?.whole()
+    }
+
+    /// Starts the download of a snapshot. The caller limits its time.
+    pub(crate) async fn snapshot(&self) -> Result<Responses<proto::SnapshotResponse>, Status> {
+        let request = Request::new(proto::SnapshotRequest {});
+        let connection = self.limited(CHUNK_BYTES_MAX);
+        self.boundary.open(call_streaming(connection, method::maintenance::SNAPSHOT, request)).await
+    }
+
+    /// Starts a watch whose responses have at most `bytes_max`. The caller limits its time.
+    pub(crate) async fn watch(
+        &self,
+        request: Request<proto::WatchRequest>,
+        bytes_max: usize,
+    ) -> Result<Responses<Capped<proto::WatchResponse>>, Status> {
+        let connection = self.limited(bytes_max);
+        self.boundary
+            .open(call_continued(connection, method::watch::WATCH, request, tokio_stream::pending))
+            .await
     }
 
     /// The revision in a header. A connection reconnects by itself, so each answer must show its cluster.
@@ -79,7 +143,11 @@ impl Etcd {
         let header = header.filter(|header| header.cluster_id == self.cluster);
         let header =
             header.ok_or_else(|| Status::unavailable("another cluster answers at etcd's address"))?;
-        Ok(Revision(header.revision.cast_unsigned()))
+        // Replies and waits compute with this number.
+        match u64::try_from(header.revision) {
+            Ok(revision @ ..=FOREIGN_REVISION_MAX) => Ok(Revision(revision)),
+            _ => Err(Status::internal(format!("etcd reports the impossible revision {}", header.revision))),
+        }
     }
 
     /// Makes a linearizable read at a revision, where 0 is the latest.
@@ -151,7 +219,7 @@ impl Etcd {
     pub(crate) async fn leases(&self) -> Result<Vec<LeaseId>, Status> {
         // A member lists its own leases, so it must first catch up. A proxy might pass the calls to two members.
         let reader = self.read_at(Revision(0)).await?.map(|header| header.member_id);
-        let list: proto::LeaseLeasesResponse = self.ask(method::lease::LEASE_LEASES, ()).await?;
+        let list: proto::LeaseLeasesResponse = self.list(method::lease::LEASE_LEASES, ()).await?;
         self.revision_of(list.header.as_ref())?;
         if list.header.map(|header| header.member_id) != reader {
             return Err(Status::unavailable(
@@ -188,8 +256,8 @@ impl Etcd {
     /// Renews leases, and returns the time to live of each, or 0 if it does not exist.
     pub(crate) async fn renew(&self, ids: &[LeaseId]) -> Result<Vec<u64>, Status> {
         let requests = ids.iter().map(|id| proto::LeaseKeepAliveRequest { id: id.0 }).collect();
-        let responses: Vec<proto::LeaseKeepAliveResponse> =
-            call_each(self.connection.clone(), method::lease::LEASE_KEEP_ALIVE, requests).await?;
+        let renewals = call_each(self.limited(ANSWER_BYTES_MAX), method::lease::LEASE_KEEP_ALIVE, requests);
+        let responses: Vec<proto::LeaseKeepAliveResponse> = self.boundary.call(renewals).await??;
         let ttl = |response: &proto::LeaseKeepAliveResponse| {
             self.revision_of(response.header.as_ref())?;
             Ok(response.ttl.max(0).cast_unsigned())

@@ -5,8 +5,10 @@
 //! | file | job |
 //! |---|---|
 //! | `etcd` | the calls to one member of etcd |
+//! | `capped` | bounds the memory of a decoded answer |
 //! | `forward` | runs a client's command there |
 
+mod capped;
 mod etcd;
 mod forward;
 
@@ -16,6 +18,7 @@ use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 
+pub(crate) use self::capped::Capped;
 pub(crate) use self::etcd::{ANSWER_TIMEOUT, Etcd, explain, is_compacted, is_fenced};
 use crate::core::takeover::{self, AccountsMark};
 use crate::server::client::LinkAccess;

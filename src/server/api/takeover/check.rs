@@ -96,7 +96,7 @@ impl TakeoverService {
         let client = &self.member.client;
         report.auth_enabled = etcd.accounts().await?.is_enabled;
         // Only root may list the users.
-        etcd.ask::<_, ()>(method::auth::USER_LIST, ()).await?;
+        etcd.list::<_, ()>(method::auth::USER_LIST, ()).await?;
         report.has_rights = true;
 
         let own_revision = client.latest().position().revision;

@@ -18,8 +18,8 @@ use crate::server::api::errors::takeover::timed_out;
 use crate::server::api::source::Etcd;
 use crate::server::client::messages::{named_revision, range_outcome, range_request};
 use crate::server::node::SharedEngine;
+use crate::server::proto::RangeRequest;
 use crate::server::proto::dkv::{ComparePageRequest, ComparedPage};
-use crate::server::proto::{RangeRequest, RangeResponse, method};
 
 /// A page ends at either size.
 const PAGE_KEYS: usize = 2000;
@@ -104,7 +104,7 @@ async fn compare_range(
 ) -> Result<Option<String>, Status> {
     let range = Range { limit: own.len() as u64 + 1, ..Range::new(keys) };
     let request = RangeRequest { revision: named_revision(revision), ..range_request(&range) };
-    let response: RangeResponse = etcd.ask(method::kv::RANGE, request).await?;
+    let response = etcd.range(request).await?;
     etcd.revision_of(response.header.as_ref())?;
     Ok(difference(own, &range_outcome(response).kvs))
 }

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::mpsc;
-use tokio::time::timeout;
-use tonic::{Request, Status, Streaming};
+use tokio::time::{Instant, timeout};
+use tonic::Status;
 
 use super::session::{Pipeline, Session, blocking};
 use crate::core::auth::Accounts;
@@ -17,11 +17,10 @@ use crate::core::codec::to_bytes;
 use crate::core::kv::Revision;
 use crate::core::takeover::{Batcher, Event, Step};
 use crate::server::api::source::Etcd;
-use crate::server::client::call_streaming;
 use crate::server::node::disk::require_space;
 use crate::server::node::etcd::scratch::Scratch;
 use crate::server::node::etcd::snapshot;
-use crate::server::proto::{SnapshotRequest, SnapshotResponse, method};
+use crate::server::outside::Boundary;
 
 /// The disk space that a download leaves to the member.
 pub(super) const RESERVE_BYTES: u64 = 128 << 20;
@@ -31,6 +30,12 @@ const WRITE_BYTES: usize = 1 << 20;
 
 /// How long etcd may be silent during a download.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
+
+/// How long etcd may take for [`WRITE_BYTES`]. Empty or tiny chunks must not keep a download alive.
+const WRITE_TIME_MAX: Duration = Duration::from_secs(120);
+
+/// By how much a snapshot may exceed the size that its first chunk announces. That size leaves out the checksum.
+const UNANNOUNCED_BYTES_MAX: u64 = 1 << 20;
 
 /// The users and roles must fit into one entry.
 const ACCOUNTS_BYTES_MAX: usize = 8 << 20;
@@ -49,15 +54,25 @@ impl Snapshot {
         // A member sends its own state, so it must first catch up.
         etcd.revision().await?;
         let silent = |_| Status::unavailable("etcd has stopped sending its snapshot");
-        let request = Request::new(SnapshotRequest {});
-        let opened = call_streaming(etcd.connection.clone(), method::maintenance::SNAPSHOT, request);
-        let mut stream: Streaming<SnapshotResponse> =
-            timeout(SILENCE_MAX, opened).await.map_err(silent)??;
+        let mut stream = timeout(SILENCE_MAX, etcd.snapshot()).await.map_err(silent)??;
 
         let parent = directory.clone();
         let file = Arc::new(blocking(move || create_unnamed(&parent)).await?);
         let mut buffer = Vec::new();
+        let mut received_bytes = 0;
+        let mut announced_bytes = None;
+        let mut written_at = Instant::now();
         while let Some(chunk) = timeout(SILENCE_MAX, stream.message()).await.map_err(silent)?? {
+            received_bytes += chunk.blob.len() as u64;
+            let announced_bytes =
+                announced_bytes.get_or_insert(chunk.remaining_bytes.saturating_add(received_bytes));
+            // An endless snapshot would otherwise fill the member's disk.
+            if received_bytes.saturating_sub(*announced_bytes) > UNANNOUNCED_BYTES_MAX {
+                return Err(Status::unavailable("etcd's snapshot is longer than etcd has announced"));
+            }
+            if written_at.elapsed() > WRITE_TIME_MAX {
+                return Err(Status::unavailable("etcd sends its snapshot too slowly"));
+            }
             buffer.extend_from_slice(&chunk.blob);
             if buffer.len() >= WRITE_BYTES {
                 let bytes = mem::take(&mut buffer);
@@ -68,9 +83,10 @@ impl Snapshot {
                     (&*file).write_all(&bytes)
                 };
                 blocking(write).await?;
+                written_at = Instant::now();
             }
         }
-        blocking(move || (&*file).write_all(&buffer).and_then(|()| Snapshot::open(file))).await
+        blocking(move || (&*file).write_all(&buffer).and_then(|()| confined(|| Snapshot::open(file)))).await
     }
 
     fn open(file: Arc<File>) -> io::Result<Snapshot> {
@@ -93,7 +109,7 @@ impl Snapshot {
 
         let batcher = Batcher::new(&*session.client.latest())?;
         let (sender, mut steps) = mpsc::channel(1);
-        let read = blocking(move || read_steps(&file, compacted, batcher, &sender));
+        let read = blocking(move || confined(|| read_steps(&file, compacted, batcher, &sender)));
         let log = async {
             let mut pipeline = Pipeline::default();
             while let Some(step) = steps.recv().await {
@@ -103,6 +119,11 @@ impl Snapshot {
         };
         tokio::try_join!(read, log).map(drop)
     }
+}
+
+/// Runs work that reads only the snapshot, which is an answer of etcd like any other.
+fn confined<T>(work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+    Boundary::new("etcd").run(work)?
 }
 
 /// The directory keeps other users out until it is removed, which is at once.

@@ -7,20 +7,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
-use tonic::{Code, Status, Streaming};
+use tonic::{Code, Status};
 
 use super::session::{Pipeline, Session, blocking, propose};
 use super::switch;
 use crate::core::kv::{Change, LeaseId, Revision, View};
 use crate::core::machine::Meta;
 use crate::core::takeover::{Batcher, CHANGE_BYTES_MAX, Command, Event, Phase, Step, lease_step};
-use crate::server::api::source::{ANSWER_TIMEOUT, Etcd, POLL_INTERVAL, Source};
+use crate::server::api::source::{ANSWER_TIMEOUT, Capped, Etcd, POLL_INTERVAL, Source};
 use crate::server::client::messages::key_value;
-use crate::server::client::{call_continued, requiring_leader};
+use crate::server::client::requiring_leader;
 use crate::server::node::client::Client;
+use crate::server::outside::Responses;
 use crate::server::proto::event::EventType;
 use crate::server::proto::watch_request::RequestUnion;
-use crate::server::proto::{self, WatchCreateRequest, WatchRequest, WatchResponse, method};
+use crate::server::proto::{self, WatchCreateRequest, WatchRequest, WatchResponse};
 
 /// The largest response of the watch. etcd divides a larger one if it is asked to.
 const RESPONSE_BYTES_MAX: usize = 32 << 20;
@@ -92,7 +93,11 @@ fn overtaken() -> Status {
     Status::unavailable("etcd has compacted revisions that this cluster lacks")
 }
 
-async fn open(etcd: &Etcd, start: Revision, fragment: bool) -> Result<Streaming<WatchResponse>, Status> {
+async fn open(
+    etcd: &Etcd,
+    start: Revision,
+    fragment: bool,
+) -> Result<Responses<Capped<WatchResponse>>, Status> {
     let start_revision = start.0.cast_signed();
     let create = WatchCreateRequest {
         key: vec![0],
@@ -102,13 +107,12 @@ async fn open(etcd: &Etcd, start: Revision, fragment: bool) -> Result<Streaming<
         ..Default::default()
     };
     let request = requiring_leader(WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) });
-    let connection = etcd.connection.clone().with_response_limit(RESPONSE_BYTES_MAX);
-    let opened = call_continued(connection, method::watch::WATCH, request, tokio_stream::pending);
+    let opened = etcd.watch(request, RESPONSE_BYTES_MAX);
     timeout(ANSWER_TIMEOUT, opened).await.map_err(|_| Status::unavailable("etcd does not start the watch"))?
 }
 
-fn checked(etcd: &Etcd, response: Option<WatchResponse>) -> Result<WatchResponse, Status> {
-    let response = response.ok_or_else(|| Status::unavailable("etcd has ended the watch"))?;
+fn checked(etcd: &Etcd, response: Option<Capped<WatchResponse>>) -> Result<WatchResponse, Status> {
+    let response = response.ok_or_else(|| Status::unavailable("etcd has ended the watch"))?.whole()?;
     etcd.revision_of(response.header.as_ref())?;
     if response.compact_revision > 0 {
         return Err(overtaken());

@@ -10,7 +10,7 @@ use crate::core::codec::limits::ENTRY_BYTES_MAX;
 use crate::core::kv::{Change, Key, KeyValue, Revision};
 use crate::core::takeover::{CHANGE_BYTES_MAX, Step};
 use crate::server::api::source::Etcd;
-use crate::server::proto::{RangeRequest, RangeResponse, method};
+use crate::server::proto::{RangeRequest, method};
 
 /// How much of a key the message shows.
 const SHOWN_KEY_BYTES: usize = 256;
@@ -65,7 +65,7 @@ impl Oversized {
             return Ok(true);
         }
         let request = RangeRequest { key: self.key.to_vec(), keys_only: true, ..Default::default() };
-        let response: RangeResponse = etcd.ask(method::kv::RANGE, request).await?;
+        let response = etcd.range(request).await?;
         Ok(response.kvs.iter().any(|kv| kv.mod_revision.cast_unsigned() == self.revision.0))
     }
 }

@@ -1,4 +1,5 @@
-//! A panic in any thread or task stops the member. `dkv serve` then exits, and an embedded member tells its owner.
+//! A panic in any thread or task stops the member. `dkv serve` then exits, and an embedded member tells its owner. The
+//! exception is a panic in the client of an outside service.
 //!
 //! A `tracing` subscriber injects the panics, so the server has no code for that. The subscriber and the panic hook are
 //! global, so each test runs itself in a process of its own.
@@ -15,12 +16,15 @@ use dkv::embed::{Builder, Error, ErrorKind};
 use dkv::raft::Raft;
 use tokio::time::timeout;
 use tracing::field::Field;
+use tracing::span::{Attributes, Id};
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
+use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt;
 
 use crate::kit::{
-    Purpose, Scratch, delay_async, dkv, free_address, make_certificates, port_of, send_http, succeed,
+    Purpose, Scratch, delay_async, dkv, dkv_line, eventually, free_address, make_certificates, port_of,
+    send_http, succeed,
 };
 
 const LIMIT: Duration = Duration::from_secs(120);
@@ -71,11 +75,43 @@ fn choose(victim: Option<Victim>) {
     *VICTIM.lock().expect("no holder panics") = victim;
 }
 
+/// After how many events of HTTP/2 a client panics next, or 0 for never. The number grows with each panic.
+static CLIENT_PERIOD: AtomicUsize = AtomicUsize::new(0);
+
+/// Marks the span of a client's HTTP/2 connection. Its task is one that hyper starts, and it holds the connection's lock
+/// during many of its events.
+struct OfClient;
+
+fn kill_client_sometimes() {
+    static EVENTS: AtomicUsize = AtomicUsize::new(0);
+    let period = CLIENT_PERIOD.load(Ordering::Relaxed);
+    if period == 0 || thread::panicking() {
+        return;
+    }
+    if EVENTS.fetch_add(1, Ordering::Relaxed) >= period {
+        EVENTS.store(0, Ordering::Relaxed);
+        _ = CLIENT_PERIOD.compare_exchange(period, period + 7, Ordering::Relaxed, Ordering::Relaxed);
+        panic!("{INJECTED}");
+    }
+}
+
 /// Kills the victim, and prints errors in place of the member's logger.
 struct Killer;
 
-impl<S: Subscriber> Layer<S> for Killer {
-    fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
+impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for Killer {
+    fn on_new_span(&self, attributes: &Attributes<'_>, id: &Id, context: Context<'_, S>) {
+        attributes.record(&mut |field: &Field, value: &dyn fmt::Debug| {
+            if field.name() == "peer" && format!("{value:?}") == "Client" {
+                context.span(id).expect("the span is new").extensions_mut().insert(OfClient);
+            }
+        });
+    }
+
+    fn on_event(&self, event: &Event<'_>, context: Context<'_, S>) {
+        let mut spans = context.event_scope(event).into_iter().flatten();
+        if spans.any(|span| span.extensions().get::<OfClient>().is_some()) {
+            kill_client_sometimes();
+        }
         if !event.metadata().target().starts_with("dkv") {
             return;
         }
@@ -142,7 +178,12 @@ async fn keep_disturbing(address: &str) -> ! {
 /// Runs the current test again in `directory`, and returns its output. The test must pass.
 fn run_in_own_process(directory: &Path, victim: usize) -> String {
     let mut test = Command::new(env::current_exe().expect("the test has a path"));
-    test.args(["--exact", "--nocapture", thread::current().name().expect("a test's thread has its name")]);
+    test.args([
+        "--exact",
+        "--nocapture",
+        "--include-ignored",
+        thread::current().name().expect("a test's thread has its name"),
+    ]);
     test.env(SETUP, format!("{} {} {victim}", free_address(), free_address()));
     let output = succeed(test.current_dir(directory));
     assert!(output.contains(" 1 passed;"), "{output}");
@@ -242,4 +283,48 @@ async fn an_embedded_member_reports_any_panic_and_spares_its_process() {
     thread::spawn(|| panic!("the program's own panic")).join().expect_err("the thread panics");
     put(bystander.client_url());
     bystander.stop().await.expect("the other member has not failed");
+}
+
+#[tokio::test]
+#[ignore = "gate"]
+async fn a_panic_in_any_task_of_a_link_spares_an_embedded_member() {
+    if set_up_own_process().is_none() {
+        let scratch = Scratch::new("panics-link");
+        let output = run_in_own_process(scratch.path(), 0);
+        let is_reported =
+            |line: &str| line.contains("the client of a link panicked") && line.contains(INJECTED);
+        assert!(output.lines().any(is_reported), "{output}");
+        return;
+    }
+    // Many programs end their process in their hook, so it must not see a panic that is confined.
+    static SEEN: AtomicUsize = AtomicUsize::new(0);
+    panic::set_hook(Box::new(|info| {
+        SEEN.fetch_add(1, Ordering::Relaxed);
+        eprintln!("{info}");
+    }));
+    let one = Builder::new("one").start().await.expect("the member starts");
+    let other = Builder::new("other").start().await.expect("the member starts");
+    for member in [&one, &other] {
+        timeout(LIMIT, member.ready())
+            .await
+            .expect("the member has a quorum")
+            .expect("the member is running");
+    }
+    let run = |url: &str, line: &str| succeed(&mut dkv_line(&format!("{line} --endpoints {url}")));
+    for (from, to) in [(&one, &other), (&other, &one)] {
+        run(from.client_url(), &format!("geo link peer {} --prefix k", to.client_url()));
+    }
+
+    CLIENT_PERIOD.store(1, Ordering::Relaxed);
+    eventually("panics at every stage of a connection", || {
+        put(one.client_url());
+        CLIENT_PERIOD.load(Ordering::Relaxed) > 250
+    });
+    CLIENT_PERIOD.store(0, Ordering::Relaxed);
+    run(one.client_url(), "put k last");
+    eventually("a working link", || run(other.client_url(), "get k").contains("last"));
+    for member in [one, other] {
+        member.stop().await.expect("the member has not failed");
+    }
+    assert_eq!(SEEN.load(Ordering::Relaxed), 0);
 }

@@ -29,6 +29,7 @@ use tonic_prost::ProstCodec;
 
 use crate::server::node::metrics::DROPPED_SPANS;
 use crate::server::node::runtime;
+use crate::server::outside::Boundary;
 use crate::server::threads;
 
 const EXPORT: &str = "/opentelemetry.proto.collector.trace.v1.TraceService/Export";
@@ -105,7 +106,7 @@ impl SpanProcessor for Queue {
 struct Exporter {
     endpoint: Endpoint,
     /// The connection of the latest attempt, if that succeeded. One that failed may be dead without a reset.
-    channel: Option<Channel>,
+    channel: Option<(Boundary, Channel)>,
     resource: ResourceAttributesWithSchema,
     last_warning: Option<Instant>,
 }
@@ -171,19 +172,26 @@ impl Exporter {
         &mut self,
         request: &ExportTraceServiceRequest,
     ) -> Result<ExportTraceServiceResponse, Status> {
-        let call = async {
-            let channel = match self.channel.take() {
+        let (boundary, channel) = self.channel.take().unzip();
+        let boundary = boundary.unwrap_or_else(|| Boundary::new("the collector"));
+        let endpoint = self.endpoint.clone().executor(boundary.clone());
+        let call = boundary.call(async {
+            let channel = match channel {
                 Some(channel) => channel,
-                None => self.endpoint.connect().await.map_err(|error| unavailable(&error))?,
+                None => endpoint.connect().await.map_err(|error| unavailable(&error))?,
             };
             let mut client = Grpc::new(channel.clone());
             client.ready().await.map_err(|error| unavailable(&error))?;
             let path = PathAndQuery::from_static(EXPORT);
             let response = client.unary(Request::new(request.clone()), path, ProstCodec::default()).await?;
-            self.channel = Some(channel);
-            Ok(response.into_inner())
-        };
-        timeout(ATTEMPT_TIMEOUT, call).await.map_err(|_| Status::deadline_exceeded("it does not answer"))?
+            Ok::<_, Status>((channel, response.into_inner()))
+        });
+        let silent = |_| Status::deadline_exceeded("it does not answer");
+        let outcome = timeout(ATTEMPT_TIMEOUT, call).await.map_err(silent)?;
+        // The collector may have the spans, so this code must not cause another attempt.
+        let (channel, response) = outcome.map_err(|panic| Status::internal(panic.to_string()))??;
+        self.channel = Some((boundary, channel));
+        Ok(response)
     }
 
     fn warn(&mut self, reason: &str) {
