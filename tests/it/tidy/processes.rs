@@ -62,6 +62,26 @@ fn a_member_starts_only_supervised_threads() {
     }
 }
 
+/// The clients of outside services, and the readers of their answers. A panic there does not stop the member, so the code
+/// behind their boundaries must touch neither the store nor the log.
+const CONFINED: &[&str] = &[
+    "src/cli/commands/serve/kubernetes.rs",
+    "src/server/api/geo/remote.rs",
+    "src/server/api/observe/spans/export.rs",
+    "src/server/api/source/etcd.rs",
+    "src/server/api/takeover/copy.rs",
+    "src/server/node/backups/s3/mod.rs",
+    "src/server/node/backups/target.rs",
+];
+
+#[test]
+fn only_the_clients_of_outside_services_confine_their_panics() {
+    let confines = |(_, text): &(String, String)| text.contains("Boundary::new(");
+    let mut found = Vec::from_iter(library("src").into_iter().filter(confines).map(|(name, _)| name));
+    found.sort();
+    assert_eq!(found, CONFINED, "read decision 0042 before you change this list");
+}
+
 #[test]
 fn the_checks_can_fail_on_programs_and_threads() {
     let imported = "use std::process::{Child, Command};\nCommand::new(name)\nkv::Command::new(op)";

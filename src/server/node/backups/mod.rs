@@ -35,6 +35,10 @@ pub(crate) use crate::core::storage::backups::{Series, Stored};
 /// How often a wait for the target checks whether the member is stopping.
 const STOP_POLL: Duration = Duration::from_millis(100);
 
+/// The check of a backup gets this time, and more for its length.
+const CHECK_TIME_MIN: Duration = Duration::from_secs(900);
+const CHECK_BYTES_PER_SECOND_MIN: u64 = 64 << 10;
+
 /// The settings of one member's scheduled backups.
 pub(crate) struct Backups {
     pub(crate) location: Location,
@@ -119,7 +123,8 @@ impl Keeper {
         };
         let name = latest.name;
         if self.verified != Some(name) {
-            if let Err(error) = target.verify(&name.to_string()) {
+            // Only the target knows the length of this backup. After one interval, a new one is due anyway.
+            if let Err(error) = target.verify(&name.to_string(), health.interval.max(CHECK_TIME_MIN)) {
                 let place = self.backups.location.join(&name);
                 health.set_failure(Some(format!("cannot verify the backup {place}: {error}")));
                 if error.kind() == ErrorKind::InvalidData {
@@ -180,7 +185,8 @@ impl Keeper {
     /// Checks and marks an upload.
     fn finish(&mut self, target: &Target, upload: &Upload) -> io::Result<()> {
         let Upload { name, began, length_bytes, marker } = upload;
-        if let Err(error) = target.verify(&name.to_string()) {
+        let time_max = CHECK_TIME_MIN + Duration::from_secs(length_bytes / CHECK_BYTES_PER_SECOND_MIN);
+        if let Err(error) = target.verify(&name.to_string(), time_max) {
             // After any other error the target may still have an intact backup, so that stays for another check.
             if matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::NotFound) {
                 self.unchecked = None;

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use crate::core::storage::backups::Name;
 
-pub(super) const VERIFIED: &str = ".verified";
+const VERIFIED: &str = ".verified";
 
 /// The time since 1970.
 pub(super) fn since_epoch(time: SystemTime) -> Duration {
@@ -29,6 +29,11 @@ impl Name {
             directory: u64::from_str_radix(directory, 16).ok()?,
         };
         (name.to_string() == text).then_some(name)
+    }
+
+    /// The backup that a file is, or whose marker it is.
+    pub(super) fn of_file(file: &str) -> Option<Name> {
+        Name::parse(file.strip_suffix(VERIFIED).unwrap_or(file))
     }
 
     /// The name of the small file that says that the backup has been verified.

@@ -7,22 +7,26 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
 
 use prost::bytes::Bytes;
 
 use super::marker::MARKER_HEAD;
-use super::name::VERIFIED;
 use super::s3::Store;
 use super::volume::{UNFINISHED, Volume};
 use crate::core::storage::backups::{Marker, Name, Stored, sorted};
 use crate::server::node::storage::backup;
 use crate::server::node::storage::disk::DiskFile;
 use crate::server::node::storage::snapshots::Put;
+use crate::server::outside::Boundary;
 use crate::server::threads;
 
 /// How many markers are read at once.
 const READERS: usize = 8;
+
+/// How many data directories the markers of one list may name together.
+const DIRECTORIES_MAX: usize = 2_000_000;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Location {
@@ -101,19 +105,26 @@ pub(crate) enum Target {
 impl Target {
     /// The scheduled backups in the order of their names. Takes the unchanged markers from an `earlier` result.
     pub(super) fn list(&self, cluster: Option<u64>, earlier: &[Stored]) -> io::Result<Vec<Stored>> {
-        let files = BTreeMap::from_iter(match self {
-            Target::Directory(volume) => volume.list()?,
-            Target::S3(store) => store.list(|name| Name::parse(name.trim_end_matches(VERIFIED)).is_some())?,
-        });
-        let names = files.keys().filter_map(|file| Name::parse(file));
-        let mut names = Vec::from_iter(names.filter(|name| cluster.is_none_or(|id| id == name.cluster)));
+        let is_wanted = |name: &Name| cluster.is_none_or(|id| id == name.cluster);
+        let files = match self {
+            Target::Directory(volume) => BTreeMap::from_iter(volume.list()?),
+            Target::S3(store) => store.list(|file| Name::of_file(file).as_ref().is_some_and(is_wanted))?,
+        };
+        let mut names = Vec::from_iter(files.keys().filter_map(|file| Name::parse(file)).filter(is_wanted));
         names.sort_unstable();
 
+        let directories = AtomicUsize::new(0);
         threads::try_map(&names, READERS, |name| {
             let marker = match files.get(&name.marker()) {
                 Some(length_bytes) => self.marker(name, *length_bytes, earlier)?,
                 None => None,
             };
+            let count = marker.as_ref().map_or(0, |marker| marker.directories.len());
+            if directories.fetch_add(count, Ordering::Relaxed) + count > DIRECTORIES_MAX {
+                return Err(io::Error::other(format!(
+                    "the markers name over {DIRECTORIES_MAX} data directories"
+                )));
+            }
             Ok(Stored { name: *name, length_bytes: files[&name.to_string()], marker })
         })
     }
@@ -161,6 +172,8 @@ impl Target {
             length_bytes,
             window: RefCell::new(Window { start: 0, bytes: first }),
             has_failed: Cell::new(false),
+            opened: Instant::now(),
+            time_max: Duration::MAX,
         })
     }
 
@@ -179,11 +192,13 @@ impl Target {
     }
 
     /// Reads a backup, and checks its checksum and every key. An error has the kind `InvalidData` only if the target has
-    /// answered every read.
-    pub(super) fn verify(&self, name: &str) -> io::Result<()> {
-        let file = self.object(name)?;
-        let checked =
-            backup::open(&file, &mut |_, _| ()).and_then(|frame| frame.summarize(&file, &mut |_, _| ()));
+    /// answered every read. The time is limited, because a target can claim any length.
+    pub(super) fn verify(&self, name: &str, time_max: Duration) -> io::Result<()> {
+        let file = Object { time_max, ..self.object(name)? };
+        // The check reads only the target's answers, and never the store.
+        let checked = Boundary::new("the backup target").run(|| {
+            backup::open(&file, &mut |_, _| ()).and_then(|frame| frame.summarize(&file, &mut |_, _| ()))
+        })?;
         let kind = if file.has_failed.get() { ErrorKind::Other } else { ErrorKind::InvalidData };
         checked.map(drop).map_err(|error| io::Error::new(kind, error))
     }
@@ -205,7 +220,7 @@ impl Target {
         let Target::Directory(volume) = self else { return Ok(()) };
         for (file, _) in volume.list()? {
             let Some(finished) = file.strip_suffix(UNFINISHED) else { continue };
-            let Some(backup) = Name::parse(finished.trim_end_matches(VERIFIED)) else { continue };
+            let Some(backup) = Name::of_file(finished) else { continue };
             // Another cluster may share the directory, and may be writing its file now.
             if is_own(&backup) {
                 self.remove(&file)?;
@@ -222,6 +237,24 @@ pub(crate) struct Object<'a> {
     length_bytes: u64,
     window: RefCell<Window>,
     has_failed: Cell<bool>,
+    opened: Instant,
+    time_max: Duration,
+}
+
+impl Object<'_> {
+    fn fetch(&self, offset: u64) -> io::Result<Bytes> {
+        if self.opened.elapsed() > self.time_max {
+            return Err(io::Error::other(format!(
+                "reading took more than {} seconds",
+                self.time_max.as_secs()
+            )));
+        }
+        let (bytes, length_bytes) = self.target.read(self.name, offset)?;
+        if length_bytes != self.length_bytes {
+            return Err(io::Error::other("the target reports two lengths for the file"));
+        }
+        Ok(bytes)
+    }
 }
 
 /// The latest read of a file, and its offset.
@@ -245,8 +278,7 @@ impl DiskFile for Object<'_> {
         let mut window = self.window.borrow_mut();
         while !bytes.is_empty() {
             if offset < self.length_bytes && !window.contains(offset) {
-                let fetched = self.target.read(self.name, offset);
-                let (fetched, _) = fetched.inspect_err(|_| self.has_failed.set(true))?;
+                let fetched = self.fetch(offset).inspect_err(|_| self.has_failed.set(true))?;
                 *window = Window { start: offset, bytes: fetched };
             }
             let skipped = offset.saturating_sub(window.start) as usize;

@@ -8,21 +8,41 @@ use std::time::Duration;
 use std::{fs, thread};
 
 use super::{Node, dkv};
-use crate::kit::{Purpose, Scratch, delay, eventually, run};
+use crate::kit::{Purpose, Scratch, delay, eventually, parse, run};
 
-const KEYS: [(&str, &str); 2] = [("AWS_ACCESS_KEY_ID", "key"), ("AWS_SECRET_ACCESS_KEY", "secret")];
+pub(super) const KEYS: [(&str, &str); 2] =
+    [("AWS_ACCESS_KEY_ID", "key"), ("AWS_SECRET_ACCESS_KEY", "secret")];
+
+/// The keys of other programs' objects, as XML. S3 allows all of them.
+const FOREIGN: &[&str] = &[
+    ".",
+    "..",
+    "/",
+    "a//b",
+    "a/../b",
+    "&#x1;",
+    "&#0;",
+    "line\nbreak",
+    "/2020-01-01T00-00-00Z-r1-0000000000000001-0000000000000001.backup",
+    "2020-01-01T00-00-00Z-r1-0000000000000001-0000000000000001.backup/",
+    "&#9;/2020-01-01T00-00-00Z-r1-0000000000000001-0000000000000001.backup",
+];
 
 /// Longer than a request may be silent.
 const SLOW_SECONDS: usize = 23;
 
 #[derive(Clone, Copy)]
-enum Fault {
+pub(super) enum Fault {
     Refuse(u16, &'static str),
     /// Carries the request out, and closes the connection.
     LoseAnswer,
     Silence,
     /// Sends white space for a long time before the answer.
     Dawdle,
+    /// Answers with this value of `content-range`, and with so many zeros.
+    Range(&'static str, usize),
+    /// Answers with an empty page that names another.
+    FurtherPage,
 }
 
 /// Gets the name of a call, how many of its kind came before, and the head of its request.
@@ -70,7 +90,7 @@ impl Bucket {
         (200, text.into())
     }
 
-    /// A page has one object, Google's namespace, and a folder with an empty name.
+    /// A page has one object beside the foreign ones, Google's namespace, and a folder with an empty name.
     fn page(&self, query: &str) -> String {
         let after = query.split('&').find_map(|pair| pair.strip_prefix("continuation-token=")).unwrap_or("");
         let row = self.objects.iter().find(|(key, _)| key.as_str() > after).map(|(key, object)| {
@@ -79,8 +99,11 @@ impl Bucket {
                 "<NextContinuationToken>{key}</NextContinuationToken><Contents><Key>{key}</Key><Size>{size}</Size></Contents>"
             )
         });
+        let foreign =
+            FOREIGN.iter().map(|key| format!("<Contents><Key>{key}</Key><Size>1</Size></Contents>"));
+        let foreign = String::from_iter(foreign);
         format!(
-            "<ListBucketResult xmlns=\"http://doc.s3.amazonaws.com/2006-03-01\">{}\
+            "<ListBucketResult xmlns=\"http://doc.s3.amazonaws.com/2006-03-01\">{}{foreign}\
              <CommonPrefixes><Prefix>a//</Prefix></CommonPrefixes></ListBucketResult>",
             row.unwrap_or_default()
         )
@@ -88,15 +111,17 @@ impl Bucket {
 }
 
 #[derive(Clone)]
-struct Store {
-    url: String,
+pub(super) struct Store {
+    pub(super) url: String,
     bucket: Arc<Mutex<Bucket>>,
     faults: Arc<Faults>,
 }
 
 impl Store {
     /// It takes the bucket `b` in the path, and any bucket in the host name.
-    fn start(faults: impl Fn(&str, usize, &str) -> Option<Fault> + Send + Sync + 'static) -> Store {
+    pub(super) fn start(
+        faults: impl Fn(&str, usize, &str) -> Option<Fault> + Send + Sync + 'static,
+    ) -> Store {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
         let url = format!("http://{}", listener.local_addr().expect("the socket is bound"));
         let store = Store { url, bucket: Arc::default(), faults: Arc::new(faults) };
@@ -139,11 +164,17 @@ impl Store {
             _ => "remove",
         };
 
-        let fault = (self.faults)(call, self.heads(call).len(), &head);
+        let earlier = self.bucket().heads.get(call).map_or(0, Vec::len);
+        let fault = (self.faults)(call, earlier, &head);
         self.bucket().heads.entry(call).or_default().push(head.clone());
         let (status, answer) = match fault {
             Some(Fault::Refuse(status, code)) => refusal(status, code),
             Some(Fault::Silence) => return reader.read_to_end(&mut body).map(drop),
+            Some(Fault::Range(_, length)) => (206, vec![0; length]),
+            Some(Fault::FurtherPage) => {
+                let token = format!("<NextContinuationToken>{earlier}</NextContinuationToken>");
+                (200, format!("<ListBucketResult>{token}</ListBucketResult>").into())
+            }
             _ => self.bucket().answer(call, key, query, body),
         };
         let spaces = match fault {
@@ -152,7 +183,10 @@ impl Store {
             _ => 0,
         };
         let length = answer.len() + spaces;
-        let range = format!("content-range: bytes 0-{}/{length}", length.saturating_sub(1));
+        let range = match fault {
+            Some(Fault::Range(range, _)) => format!("content-range: {range}"),
+            _ => format!("content-range: bytes 0-{}/{length}", length.saturating_sub(1)),
+        };
         write!(socket, "HTTP/1.1 {status} X\r\netag: e\r\ncontent-length: {length}\r\n{range}\r\n\r\n")?;
         for _ in 0..spaces {
             delay(Purpose::Fault, Duration::from_secs(1));
@@ -204,6 +238,46 @@ fn an_upload_that_cannot_be_read_back_is_checked_again() {
     let denied = Fault::Refuse(403, "AccessDenied");
     let store = Store::start(move |call, earlier, _| (call == "get" && earlier == 0).then_some(denied));
     store.keeps_the_first_upload(&Scratch::new("s3-unchecked"), &KEYS, 1.0);
+}
+
+#[test]
+fn a_panic_in_the_client_of_s3_only_fails_the_backup() {
+    let scratch = Scratch::new("s3-panic");
+    // `object_store` adds 1 to the end of this range.
+    let overflow = Fault::Range("bytes 0-18446744073709551615/0", 0);
+    let store = Store::start(move |call, earlier, _| (call == "get" && earlier == 0).then_some(overflow));
+    let node = store.member(&scratch, "--backup-to s3://b --backup-interval 1s", &KEYS);
+    node.logs(&["the client of S3 panicked at", "report this message"]);
+    node.logs(&["the backup to s3://b/ failed", "panicked"]);
+    node.logs(&["saved and verified"]);
+    assert_eq!(node.metric("dkv_backup_failures_total"), 1.0);
+}
+
+#[test]
+fn an_impossible_length_fails_the_backup() {
+    let scratch = Scratch::new("s3-length");
+    let huge = Fault::Range("bytes 0-8388607/18446744073709551136", 8 << 20);
+    let store = Store::start(move |call, _, _| (call == "get").then_some(huge));
+    store.member(&scratch, "--backup-to s3://b", &KEYS).logs(&["failed", "impossible length"]);
+}
+
+#[test]
+fn foreign_objects_are_neither_listed_nor_fatal() {
+    let scratch = Scratch::new("s3-foreign");
+    let store = Store::start(|_, _, _| None);
+    store.keeps_the_first_upload(&scratch, &KEYS, 0.0);
+    let mut list = dkv(scratch.path());
+    list.args(["snapshot", "list", "s3://b", "--json"]).envs(KEYS).env("AWS_ENDPOINT_URL", &store.url);
+    let listed = parse(&run(&mut list).expect("the bucket is readable"));
+    assert_eq!(listed["backups"].as_array().map(Vec::len), Some(1), "{listed}");
+}
+
+#[test]
+#[ignore = "nightly"]
+fn a_list_without_an_end_fails_the_backup() {
+    let scratch = Scratch::new("s3-endless");
+    let store = Store::start(|call, _, _| (call == "list").then_some(Fault::FurtherPage));
+    store.member(&scratch, "--backup-to s3://b", &KEYS).logs(&["failed", "the list has over 10000 pages"]);
 }
 
 #[test]

@@ -1,9 +1,11 @@
 //! A blocking client for one prefix of an S3 bucket. `object_store` speaks the protocol, and repeats failed requests.
 
 mod credentials;
+mod listing;
 mod settings;
 mod transport;
 
+use std::collections::BTreeMap;
 use std::error::Error;
 use std::io::{self, ErrorKind};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -30,6 +32,7 @@ use self::transport::{COMPLETION_TIMEOUT, RESPONSE_BYTES_MAX, Refusal};
 use super::{STOP_POLL, stopping};
 use crate::server::node::runtime;
 use crate::server::node::storage::snapshots::Put;
+use crate::server::outside::Boundary;
 
 const PART_BYTES_MIN: u64 = 8 << 20;
 
@@ -43,7 +46,17 @@ const FRAME_BYTES: usize = 64 << 10;
 const COMPLETION_POLL: Duration = Duration::from_secs(1);
 
 /// A longer list means that the prefix is used for something else, or that the store repeats its pages.
-const LISTED_MAX: usize = 1_000_000;
+const PAGES_MAX: usize = 10_000;
+const LIST_TIMEOUT: Duration = Duration::from_secs(900);
+
+/// How many backups and markers a list may hold in memory.
+const LISTED_MAX: usize = 200_000;
+
+/// More than any store allows. Offsets up to this length are far from an overflow.
+const OBJECT_BYTES_MAX: u64 = 1 << 50;
+
+/// How much of the client's error is kept. It may quote a whole answer.
+const ERROR_CHARS_MAX: usize = 1000;
 
 pub(crate) struct Store {
     settings: Settings,
@@ -64,27 +77,37 @@ impl Store {
     }
 
     /// The names and lengths of the objects right below the prefix, as far as `is_wanted` accepts them.
-    pub(super) fn list(&self, is_wanted: fn(&str) -> bool) -> io::Result<Vec<(String, u64)>> {
-        let mut objects = Vec::new();
+    pub(super) fn list(&self, is_wanted: impl Fn(&str) -> bool) -> io::Result<BTreeMap<String, u64>> {
+        let mut objects = BTreeMap::new();
         let mut token: Option<String> = None;
-        let mut count = 0;
-        while count <= LISTED_MAX {
+        let began = Instant::now();
+        for _ in 0..PAGES_MAX {
             let PaginatedListResult { result, page_token } = self.page(self.client()?, token.as_deref())?;
-            count += result.objects.len().max(1);
             for object in &result.objects {
                 if let Some(name) = object.location.as_ref().strip_prefix(&self.prefix)
                     && is_wanted(name)
                 {
-                    objects.push((name.to_owned(), object.size));
+                    objects.insert(name.to_owned(), object.size);
                 }
+            }
+            if objects.len() > LISTED_MAX {
+                return Err(io::Error::other(format!(
+                    "the prefix has over {LISTED_MAX} backups and markers: remove old ones"
+                )));
             }
             let Some(next) = page_token.filter(|next| !next.is_empty()) else { return Ok(objects) };
             if token.as_ref() == Some(&next) {
                 return Err(io::Error::other("the store repeats a page of its list"));
             }
+            if began.elapsed() > LIST_TIMEOUT {
+                let limit = LIST_TIMEOUT.as_secs();
+                return Err(io::Error::other(format!("the list took more than {limit} seconds")));
+            }
             token = Some(next);
         }
-        Err(io::Error::other(format!("the prefix has over {LISTED_MAX} objects: give the backups their own")))
+        Err(io::Error::other(format!(
+            "the list has over {PAGES_MAX} pages: give the backups their own prefix"
+        )))
     }
 
     fn page(&self, client: AmazonS3Builder, token: Option<&str>) -> io::Result<PaginatedListResult> {
@@ -100,11 +123,17 @@ impl Store {
     pub(super) fn read(&self, name: &str, offset: u64) -> io::Result<(Bytes, u64)> {
         let key = self.key(name)?;
         let range = offset..offset + RESPONSE_BYTES_MAX as u64;
-        self.call(self.client()?, async |s3| {
+        let (bytes, length_bytes) = self.call(self.client()?, async |s3| {
             let found = s3.get_opts(&key, GetOptions::new().with_range(Some(range.clone()))).await?;
             let length_bytes = found.meta.size;
             Ok((found.bytes().await?, length_bytes))
-        })
+        })?;
+        if length_bytes > OBJECT_BYTES_MAX {
+            return Err(io::Error::other(format!(
+                "the store reports an impossible length of {length_bytes} bytes"
+            )));
+        }
+        Ok((bytes, length_bytes))
     }
 
     pub(super) fn remove(&self, name: &str) -> io::Result<()> {
@@ -235,7 +264,8 @@ impl Store {
     ) -> io::Result<T> {
         let client = client.build()?;
         let credentials = async || self.settings.credentials.get_credential().await.map_err(explain);
-        self.block_on(async {
+        // The boundary surrounds one request, so the code that reads the store for an upload stays outside.
+        self.block_on(Boundary::new("S3").call(async {
             let used = credentials().await?;
             match request(&client).await.map_err(explain) {
                 Err(error) if error.kind() == ErrorKind::PermissionDenied && credentials().await? != used => {
@@ -243,7 +273,7 @@ impl Store {
                 }
                 outcome => outcome,
             }
-        })?
+        }))??
     }
 
     /// Runs `work` until it ends or the member stops.
@@ -285,7 +315,7 @@ fn explain(error: object_store::Error) -> io::Error {
             return io::Error::other(cause.to_string());
         }
     }
-    io::Error::other(error)
+    io::Error::other(format!("{:.ERROR_CHARS_MAX$}", error.to_string()))
 }
 
 #[cfg(test)]

@@ -27,6 +27,7 @@ use tokio_rustls::rustls::ClientConfig;
 use tokio_rustls::rustls::pki_types::ServerName;
 use url::form_urlencoded;
 
+use super::listing;
 use crate::server::http1;
 use crate::server::tls::text::bare;
 use crate::server::tls::x509::Authorities;
@@ -130,28 +131,19 @@ impl HttpService for Transport {
             HttpError::new(kind(is_transient), io::Error::other(format!("{host}: {error}")))
         })?;
 
-        let (head, body) = response.into_parts();
+        let (head, mut body) = response.into_parts();
         // The completion of an upload can fail after its status 200.
         if !head.status.is_success() || (is_post && String::from_utf8_lossy(&body).contains("<Error")) {
             let refusal = Refusal::of(head.status, &body);
             return Err(HttpError::new(kind(refusal.is_transient()), refusal));
         }
-        let body = Full::new(Bytes::from(if is_list { lenient_list(&body)? } else { body }));
+        if is_list {
+            let no_list = || HttpError::new(HttpErrorKind::Decode, Refusal::of(StatusCode::OK, &body));
+            body = listing::repair(&body).ok_or_else(no_list)?.into();
+        }
+        let body = Full::new(Bytes::from(body));
         Ok(Response::from_parts(head, HttpResponseBody::new(body.map_err(|never| match never {}))))
     }
-}
-
-/// `object_store` refuses a list for two things that dkv does not read: a folder with an odd name, and a missing time. But
-/// it takes any other document for an empty list.
-fn lenient_list(body: &[u8]) -> Result<Vec<u8>, HttpError> {
-    let mut text = String::from_utf8_lossy(body).replace("CommonPrefixes>", "Ignored>");
-    if !text.contains("<ListBucket") && !text.contains("<ListObjects") {
-        return Err(HttpError::new(HttpErrorKind::Decode, Refusal::of(StatusCode::OK, body)));
-    }
-    if !text.contains("<LastModified>") {
-        text = text.replace("</Contents>", "<LastModified>1970-01-01T00:00:00Z</LastModified></Contents>");
-    }
-    Ok(text.into())
 }
 
 /// `object_store` sends the file of a web identity as it is, with any line end. That request has no signature to break.
