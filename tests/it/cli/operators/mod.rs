@@ -10,6 +10,7 @@ mod limits;
 mod lock;
 mod logs;
 mod members;
+mod outside;
 mod s3;
 mod s3_faults;
 mod traces;
