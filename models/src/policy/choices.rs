@@ -3,6 +3,8 @@
 use std::collections::HashSet;
 use std::fmt::Debug;
 use std::hash::Hash;
+use std::pin::pin;
+use std::task::{Context, Poll, Waker};
 
 /// The message of a violated property.
 pub(super) type Checked = Result<(), String>;
@@ -55,6 +57,22 @@ impl Choices {
 /// Runs `test` with every sequence of choices.
 pub(super) fn for_all(test: impl Fn(&mut Choices) -> Checked) -> Counted {
     explore([()], 1, |(), choices| test(choices))
+}
+
+/// Runs a test with each injected bug, and fails unless that violates a property. Returns the number of bugs.
+pub(super) fn count_found<B: Copy + Debug>(bugs: &[B], test: impl Fn(Option<B>) -> Counted) -> Counted {
+    for bug in bugs {
+        ensure!(test(Some(*bug)).is_err(), "the bug {bug:?} violates no property");
+    }
+    Ok(bugs.len() as u64)
+}
+
+/// Runs a procedure whose executor never waits.
+pub(super) fn at_once<T>(procedure: impl Future<Output = T>) -> T {
+    match pin!(procedure).poll(&mut Context::from_waker(Waker::noop())) {
+        Poll::Ready(outcome) => outcome,
+        Poll::Pending => unreachable!("the executor has no I/O"),
+    }
 }
 
 /// Takes `step` with every sequence of choices, in every state that is less than `depth` steps from an initial one.

@@ -23,6 +23,8 @@ mod fixtures;
 mod flusher;
 mod footprints;
 mod freshness;
+mod handshakes;
+mod joins;
 mod rates;
 mod routing;
 mod space;
@@ -68,5 +70,10 @@ pub static CHECKS: &[Check] = &[
     check("rates", 42_252, rates::buckets),
     check("rate-precedence", 5_000, rates::precedence),
     check("rate-table", 6, rates::crowds),
+    check("strangers", 345_240, handshakes::strangers),
+    check("stranger-bugs", 12, handshakes::bugs),
+    check("joins", 80_476, joins::applications),
+    check("join-bugs", 6, joins::bugs),
+    check("join-tokens", 432, joins::tokens),
     check("conversion", 1_024, space::conversions),
 ];

@@ -35,15 +35,15 @@ impl Address {
     pub(crate) fn as_str(&self) -> &str {
         &self.text
     }
-}
 
-#[cfg(feature = "server")]
-impl Address {
     /// Whether it has both a host and a port.
     pub(crate) fn is_complete(&self) -> bool {
         self.port.is_some() && self.host != HostName::Name(String::new())
     }
+}
 
+#[cfg(feature = "server")]
+impl Address {
     /// Whether it is a wildcard such as `0.0.0.0`, which only a listener can use.
     pub(crate) fn is_wildcard(&self) -> bool {
         matches!(self.host, HostName::Ip(ip) if ip.is_unspecified())

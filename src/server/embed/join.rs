@@ -6,6 +6,7 @@ use std::path::Path;
 use super::initial_cluster::{InitialClusterError, Url, check_name, id};
 use super::ports::Ports;
 use crate::core::raft::NodeId;
+use crate::core::requests::joins::{Application, NAME_BYTES_MAX, URL_BYTES_MAX};
 use crate::server::node::Address;
 use crate::server::node::disk::Directory;
 use crate::server::node::links::Links;
@@ -13,8 +14,7 @@ use crate::server::node::member::Identity;
 use crate::server::node::metadata::Metadata;
 use crate::server::node::server::Settings;
 use crate::server::node::transport::discovery::{
-    self, Application, Ballot, Candidate, NAME_BYTES_MAX, NotJoined, SEEDS_MAX, Terms, URL_BYTES_MAX,
-    cluster_id,
+    self, Ballot, Candidate, NotJoined, SEEDS_MAX, Terms, cluster_id,
 };
 use crate::server::node::transport::rpc::Welcome;
 use crate::server::node::transport::token::{DEFAULT_TOKEN, Tokens};

@@ -12,7 +12,7 @@ use super::errors;
 use super::member::{Member, caller};
 use crate::core::kv::Revision;
 use crate::core::raft::NodeId;
-use crate::server::node::client::MEMBERS_MAX;
+use crate::core::requests::joins::MEMBERS_MAX;
 use crate::server::node::metadata::Listed;
 use crate::server::proto::{
     self, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse, MemberRequest,

@@ -39,7 +39,6 @@ use super::storage::engine::{Monitor, Options, SharedEngine, Stores};
 use super::storage::wal::Archive;
 use crate::core::auth;
 use crate::core::geo;
-use crate::core::host::admission::PEERS_MAX;
 use crate::core::host::metadata::Metadata;
 pub(crate) use crate::core::host::oversized::OVERSIZED;
 pub(crate) use crate::core::host::renewals;
@@ -50,9 +49,6 @@ use crate::core::raft::{NodeId, Refusal};
 use crate::core::replica::Failure;
 use crate::core::takeover::{self, AccountsMark, Phase};
 use crate::server::handoff::{Refused, Responder, Sender, answer};
-
-/// How many members a cluster can have, learners included.
-pub(crate) const MEMBERS_MAX: usize = PEERS_MAX + 1;
 
 /// How much less often the groups of a sharded member poll. It may have 64, and each poll wakes a thread.
 const SHARDED_POLL_FACTOR: u32 = 5;

@@ -16,15 +16,13 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, interval_at, sleep, timeout};
 
-pub(crate) use super::applications::{NAME_BYTES_MAX, URL_BYTES_MAX};
 use super::applications::{REFUSED, TRY_AGAIN};
 use super::failures::explain;
 use super::handshake::HANDSHAKE_TIMEOUT;
 use super::links::Links;
 use super::opening::{HANDSHAKES_MAX, Opening, read_opening};
-pub(crate) use super::rpc::Application;
 use super::rpc::{self, Inquiry, Welcome, ask, text};
-use super::token::{Match, Origin};
+use super::token::match_of;
 use crate::core::codec::{DecodeError, Reader, Wire, Writer, from_bytes, to_bytes};
 use crate::core::host::address::Address;
 use crate::core::host::admission::Identity;
@@ -32,6 +30,7 @@ use crate::core::host::metadata::Metadata;
 use crate::core::host::seeds::{Answer, Bootstrap, Conflict, Next};
 pub(crate) use crate::core::host::seeds::{Candidate, Terms, cluster_id};
 use crate::core::raft::NodeId;
+use crate::core::requests::joins::{Application, Match, Origin};
 use crate::server::node::runtime::random;
 use crate::server::node::storage::disk::Disk;
 use crate::server::node::storage::layout::BOOTSTRAP;
@@ -98,17 +97,17 @@ pub(crate) async fn present_token(
         && let Some(answer) = answers.join_next().await
     {
         if let Ok(Ok(Ok(response))) = answer {
-            found = found.max(Match::of(&response));
+            found = found.max(match_of(&response));
         }
     }
-    match found {
-        Match::Same => {}
-        Match::Other => return Err(OtherToken),
-        // A refusal would keep the right token out of a cluster that an earlier release has restored or bootstrapped.
-        Match::Unknown => tracing::warn!(
+    if !found.lets_join() {
+        return Err(OtherToken);
+    }
+    if found == Match::Unknown {
+        tracing::warn!(
             "cannot verify --initial-cluster-token: no member of the cluster at {seed} knows its token. Members of \
              this release learn it from that flag"
-        ),
+        );
     }
     Ok(())
 }
@@ -284,11 +283,7 @@ async fn answer_seeds(
                     Opening::Inquiry(Inquiry::Meet) => to_bytes(&*answer.borrow()),
                     Opening::Inquiry(Inquiry::Join(_)) => [&[TRY_AGAIN], NOT_FORMED.as_bytes()].concat(),
                     Opening::Inquiry(Inquiry::Token(None, presented)) => {
-                        let found = match token {
-                            None => Match::Unknown,
-                            Some(own) if own == presented => Match::Same,
-                            Some(_) => Match::Other,
-                        };
+                        let found = Match::at_seed(token.as_deref(), &presented);
                         return rpc::answer_token(&mut incoming, found).await;
                     }
                     _ => return Ok(()),
@@ -305,7 +300,7 @@ async fn meet(links: &Links, seed: &str, token: Option<&str>) -> io::Result<Answ
     // A running cluster gets the token with the join.
     let (Answer::Waiting(..), Some(token)) = (&answer, token) else { return Ok(answer) };
     match ask(links, seed, &Inquiry::Token(None, token.to_owned()), HANDSHAKE_TIMEOUT).await {
-        Ok(response) if Match::of(&response) == Match::Other => Err(io::Error::other(
+        Ok(response) if !match_of(&response).lets_join() => Err(io::Error::other(
             "its --initial-cluster-token differs from this process's: use the same token on all seeds",
         )),
         // An earlier release closes the connection. Any other error proves nothing, so the next poll asks again.

@@ -24,16 +24,11 @@ use crate::core::codec::{DecodeError, Reader, Writer};
 use crate::core::host::admission::{Claim, Incarnation, LogPosition};
 use crate::core::machine::Level;
 use crate::core::raft::{Index, NodeId, Term};
+use crate::core::requests::handshakes::VERSIONS;
 use crate::server::node::membership::admission::OTHER_CLUSTER;
-
-/// The versions of the peer protocol that this build speaks.
-const VERSIONS: RangeInclusive<u16> = 2..=8;
 
 /// From this version on, a leader sends its durable position.
 pub(super) const POSITION_FRAMES_SINCE: u16 = 3;
-
-/// For each feature level, the version from which a member can read its entries.
-const LEVELS_SINCE: [u16; Level::LATEST.0 as usize] = [0, 4, 6, 7];
 
 /// From this version on, a member has the gossip lane.
 pub(super) const GOSSIP_SINCE: u16 = 5;
@@ -41,17 +36,8 @@ pub(super) const GOSSIP_SINCE: u16 = 5;
 /// From this version on, a member has the lane for entries.
 pub(super) const ENTRIES_SINCE: u16 = 7;
 
-/// From this version on, a request follows a handshake on the same connection.
-pub(super) const REQUESTS_SINCE: u16 = 7;
-
 /// From this version on, a member sends receipts, calls back, and keeps sentinels.
 pub(super) const RECEIPTS_SINCE: u16 = 8;
-
-/// From this feature level on, every member speaks [`REQUESTS_SINCE`], so a request without a handshake is a stranger's.
-pub(super) const PROOF_LEVEL: Level = Level::EPOCHS;
-
-// `check_level` refuses every version below the level's, and only that makes a request without a handshake a stranger's.
-const _: () = assert!(LEVELS_SINCE[PROOF_LEVEL.0 as usize - 1] >= REQUESTS_SINCE);
 
 /// How long a handshake may take.
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -215,42 +201,27 @@ impl Hello {
     }
 }
 
-/// A peer speaks only these protocol versions, and this build speaks none of them.
-#[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "the peer supports protocol versions {} to {}, but this member supports {} to {}: upgrade one release at a \
-     time",
-    .0.start(), .0.end(), VERSIONS.start(), VERSIONS.end()
-)]
-pub(super) struct VersionMismatch(RangeInclusive<u16>);
-
-/// The highest version that both this build and a peer speak.
-pub(super) fn common_version(theirs: &RangeInclusive<u16>) -> Result<u16, VersionMismatch> {
-    let lowest = *theirs.start().max(VERSIONS.start());
-    let highest = *theirs.end().min(VERSIONS.end());
-    if highest < lowest {
-        return Err(VersionMismatch(theirs.clone()));
-    }
-    Ok(highest)
-}
-
-/// The highest feature level that a peer with this protocol version can read, among those of this build.
-pub(super) fn readable_level(version: u16) -> Level {
-    Level(LEVELS_SINCE.partition_point(|since| *since <= version) as u8)
-}
-
-/// Refuses a protocol version whose members cannot read the log of a cluster at `level`.
-pub(super) fn check_level(version: u16, level: Level) -> Result<u16, Verdict> {
-    if readable_level(version) >= level {
-        return Ok(version);
-    }
-    Err(Verdict::Unavailable(format!(
-        "the cluster is at feature level {level}, and one end of this connection runs a release that cannot read it: \
-         upgrade that member"
-    )))
-}
-
 impl Verdict {
+    /// The peer speaks only these protocol versions, and this build speaks none of them.
+    pub(super) fn no_common_version(theirs: &RangeInclusive<u16>) -> Verdict {
+        Verdict::Unavailable(format!(
+            "the peer supports protocol versions {} to {}, but this member supports {} to {}: upgrade one release at a \
+             time",
+            theirs.start(),
+            theirs.end(),
+            VERSIONS.start(),
+            VERSIONS.end()
+        ))
+    }
+
+    /// The protocol version is too old for a cluster at `level`.
+    pub(super) fn outdated(level: Level) -> Verdict {
+        Verdict::Unavailable(format!(
+            "the cluster is at feature level {level}, and one end of this connection runs a release that cannot read it: \
+             upgrade that member"
+        ))
+    }
+
     pub(super) fn to_bytes(&self) -> Vec<u8> {
         let (kind, version, text) = match self {
             Verdict::Unavailable(reason) => (UNAVAILABLE, 0, reason.as_str()),
@@ -322,16 +293,6 @@ mod tests {
         bytes.extend_from_slice(b"of a later version");
         assert_eq!(Hello::decode(&bytes[HEADER_BYTES..]), Ok(hello()));
         assert_eq!(Hello::header(&[0xff; HEADER_BYTES]), None);
-    }
-
-    #[test]
-    fn two_builds_speak_the_highest_common_version() {
-        assert_eq!(common_version(&(1..=2)), Ok(2));
-        assert_eq!(common_version(&(1..=9)), Ok(8));
-        assert_eq!(common_version(&(9..=10)), Err(VersionMismatch(9..=10)));
-        assert_eq!((check_level(3, Level::FIRST), check_level(4, Level::HISTORY)), (Ok(3), Ok(4)));
-        assert!(check_level(3, Level::HISTORY).is_err() && check_level(5, Level::QUEUES).is_err());
-        assert!(check_level(6, Level::QUEUES).is_ok() && check_level(6, Level::EPOCHS).is_err());
     }
 
     #[test]

@@ -49,12 +49,12 @@ pub(super) async fn serve(
     server: Server<'_>,
     admission: &Sender<Command>,
 ) -> io::Result<()> {
-    let own = server.identity;
+    let own = server.callee.identity;
     let bytes = match inquiry {
         Inquiry::Members(cluster)
         | Inquiry::Token(Some(cluster), _)
         | Inquiry::Withdraw(Hello { cluster, .. })
-            if cluster != own.cluster =>
+            if !server.callee.is_of(cluster) =>
         {
             return Err(io::ErrorKind::InvalidData.into());
         }

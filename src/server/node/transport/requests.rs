@@ -31,6 +31,7 @@ use crate::core::host::metadata::Metadata;
 use crate::core::host::{self, MembershipError, Outcome, Reply};
 use crate::core::raft::{MemberChange, NodeId, Refusal};
 use crate::core::replica::Failure;
+use crate::core::requests::handshakes::{Action, Demand};
 use crate::core::state_machine::sample::Point;
 use crate::server::node::monitor::report::Reporter;
 use crate::server::node::storage::fetch::Fetch;
@@ -88,6 +89,18 @@ impl Request {
             | Request::Members(cluster)
             | Request::Hash(Identity { cluster, .. }, _) => cluster,
         }
+    }
+
+    /// What the checks need to know of it.
+    pub(super) fn demand(&self) -> Demand<'_> {
+        let action = match self {
+            Request::Change(_, changes) => Action::Change(changes),
+            Request::Status(of) | Request::Hash(of, _) => Action::Inspect(of.member),
+            Request::Fetch(to, _) => Action::Fetch(to.member),
+            Request::Identify(..) | Request::Members(_) => Action::List,
+            Request::Calls(_) => Action::Calls,
+        };
+        Demand { cluster: self.cluster(), action }
     }
 
     pub(super) fn response_bytes_max(&self) -> usize {
@@ -229,14 +242,13 @@ pub(super) async fn serve(
     server: Server<'_>,
     reporter: &OnceLock<Reporter>,
 ) -> io::Result<()> {
-    let Server { identity: own, client, .. } = server;
+    let Server { callee, client, .. } = server;
+    if !callee.serves(request.demand()) {
+        return Err(io::ErrorKind::InvalidData.into());
+    }
+    let own = callee.identity;
     let bytes = match request {
-        _ if request.cluster() != own.cluster => return Err(io::ErrorKind::InvalidData.into()),
-        // Only a sharded cluster takes routed requests, and its port passes them on by itself.
-        Request::Calls(_) => return Err(io::ErrorKind::InvalidData.into()),
-        Request::Status(asked) | Request::Hash(asked, _) if asked != own => {
-            return Err(io::ErrorKind::InvalidData.into());
-        }
+        Request::Calls(_) => unreachable!("no group serves routed requests"),
         Request::Identify(_, url) => server.identify(&url).await,
         Request::Members(_) => server.welcome(own.member),
         Request::Hash(_, point) => hashes::encode_response(client.evidence(point).await),

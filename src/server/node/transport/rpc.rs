@@ -27,12 +27,14 @@ use tokio::time::timeout;
 use super::handshake::{HANDSHAKE_TIMEOUT, HEADER_BYTES, Hello};
 use super::links::{Incoming, Links, send};
 use super::tcp::Dialers;
-use super::token::{self, Match, Origin, Tokens};
+use super::token::{self, Tokens};
 use crate::core::codec::{DecodeError, Reader, Wire, Writer};
 use crate::core::host::address::Address;
 use crate::core::host::admission::Identity;
 use crate::core::host::metadata::Metadata;
 use crate::core::raft::{Bytes, NodeId};
+use crate::core::requests::handshakes::{Callee, Role};
+use crate::core::requests::joins::{Application, Match, Origin};
 use crate::server::node::client::Client;
 use crate::server::node::client::removal::Remover;
 use crate::server::tls::refusals;
@@ -63,17 +65,6 @@ pub(super) enum Inquiry {
     Members(u64),
     /// Is this the token of this cluster, or of the seed that has none yet?
     Token(Option<u64>, String),
-}
-
-/// A request to be added to a cluster.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Application {
-    pub(crate) is_learner: bool,
-    /// Whether a lost member with this name is removed first.
-    pub(crate) replaces: bool,
-    /// Empty if the member will be named after its id.
-    pub(crate) name: String,
-    pub(crate) url: String,
 }
 
 /// What a joining member learns from the cluster.
@@ -246,9 +237,8 @@ pub(super) async fn ask(
 /// The member that answers an RPC.
 #[derive(Clone, Copy)]
 pub(super) struct Server<'a> {
-    pub(super) identity: Identity,
+    pub(super) callee: Callee,
     pub(super) client: &'a Client,
-    pub(super) is_sharded: bool,
     pub(super) tokens: &'a Tokens,
     pub(super) links: &'a Links,
     pub(super) dialers: &'a Dialers,
@@ -256,11 +246,15 @@ pub(super) struct Server<'a> {
 }
 
 impl Server<'_> {
+    fn is_sharded(&self) -> bool {
+        self.callee.role != Role::Only
+    }
+
     /// The response that lists the members, and introduces one of them.
     pub(super) fn welcome(&self, member: NodeId) -> Vec<u8> {
         let members = self.client.members().into_iter().map(|member| (member.id, member.note)).collect();
-        let introduction = Introduction { identity: Identity { member, ..self.identity }, members };
-        Welcome { introduction, is_sharded: self.is_sharded, tokens: self.tokens.clone() }.to_response()
+        let introduction = Introduction { identity: Identity { member, ..self.callee.identity }, members };
+        Welcome { introduction, is_sharded: self.is_sharded(), tokens: self.tokens.clone() }.to_response()
     }
 
     /// The response that introduces the member with this peer URL.
@@ -282,7 +276,7 @@ impl Server<'_> {
         let initial = &self.client.config.initial_members;
         let notes = (1..).map(NodeId).map_while(|id| roster.note(id).or_else(|| initial.get(&id).cloned()));
         let names = notes.map(|note| note.name).collect();
-        let origin = Origin { cluster: self.identity.cluster, is_sharded: self.is_sharded, names };
+        let origin = Origin { cluster: self.callee.identity.cluster, is_sharded: self.is_sharded(), names };
         self.tokens.judge(token, &origin)
     }
 }

@@ -1,4 +1,4 @@
-//! Checks the `--initial-cluster-token` of a process that joins against that of the cluster.
+//! The tokens that a cluster goes by. [`Origin::judge`] compares the `--initial-cluster-token` of a process with them.
 //!
 //! The token keeps clusters apart by name. It is no secret, because a process without one is admitted too.
 //!
@@ -16,12 +16,10 @@ use std::io;
 use sha2::{Digest, Sha256};
 
 use crate::core::codec::{DecodeError, Reader, Writer};
-use crate::core::shard::GROUPS_MAX;
+pub(crate) use crate::core::requests::joins::DEFAULT_TOKEN;
+use crate::core::requests::joins::{Match, Origin};
 use crate::server::node::storage::disk::Disk;
 use crate::server::node::storage::layout::{token_name, token_of_file};
-
-/// The default of `--initial-cluster-token`. The ids of existing clusters depend on it.
-pub(crate) const DEFAULT_TOKEN: &str = "dkv";
 
 /// How many tokens a member remembers.
 const TOKENS_MAX: usize = 16;
@@ -49,48 +47,12 @@ fn digest(token: &str) -> u64 {
     derived_id(token, None, &[] as &[&str])
 }
 
-/// Whether a token is the cluster's. Of the answers of several members, the greatest counts.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Match {
-    Unknown = 0,
-    Other = 1,
-    Same = 2,
-}
-
-impl Match {
-    pub(super) fn of(response: &[u8]) -> Match {
-        match response {
-            [1] => Match::Other,
-            [2] => Match::Same,
-            _ => Match::Unknown,
-        }
-    }
-}
-
-/// What a cluster's id may have been derived from.
-pub(super) struct Origin {
-    pub(super) cluster: u64,
-    pub(super) is_sharded: bool,
-    /// The names of the members 1, 2, 3 and so on, as far as they are known.
-    pub(super) names: Vec<String>,
-}
-
-impl Origin {
-    /// Nothing records how many members and groups the cluster began with, so this tries all that are possible.
-    fn is_derived_from(&self, token: &str) -> bool {
-        let groups_max = if self.is_sharded { GROUPS_MAX } else { 0 };
-        for count in 1..=self.names.len() {
-            let founders = &self.names[..count];
-            // The ids of initial members follow the order of their names, so a name out of order joined later.
-            if !founders.is_sorted_by(|earlier, later| earlier < later) {
-                return false;
-            }
-            let mut group_counts = (1..=groups_max).map(Some).chain([None]);
-            if group_counts.any(|groups| derived_id(token, groups, founders) == self.cluster) {
-                return true;
-            }
-        }
-        false
+/// Decodes the response to a token.
+pub(super) fn match_of(response: &[u8]) -> Match {
+    match response {
+        [1] => Match::Other,
+        [2] => Match::Same,
+        _ => Match::Unknown,
     }
 }
 
@@ -109,14 +71,7 @@ impl Tokens {
     }
 
     pub(super) fn judge(&self, token: &str, origin: &Origin) -> Match {
-        if self.0.contains(&digest(token)) || origin.is_derived_from(token) {
-            return Match::Same;
-        }
-        // An id that does not follow from the token proves nothing: a restore and `--bootstrap-expect` choose other ids.
-        if self.0.is_empty() && !origin.is_derived_from(DEFAULT_TOKEN) {
-            return Match::Unknown;
-        }
-        Match::Other
+        origin.judge(token, &self.0, derived_id)
     }
 
     /// The tokens that a directory has recorded.

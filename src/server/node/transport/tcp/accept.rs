@@ -19,6 +19,7 @@ use crate::core::codec::limits::PACKET_BYTES_MAX;
 use crate::core::host::admission::{LogPosition, PEERS_MAX};
 use crate::core::host::{Input, Packet, PeerLevels};
 use crate::core::raft::NodeId;
+use crate::core::requests::handshakes::readable_level;
 use crate::server::handoff::{Publisher, Refused, Sender, watch};
 use crate::server::node::membership::admission::{self, Command};
 use crate::server::node::membership::wait_for_removal;
@@ -27,7 +28,7 @@ use crate::server::node::metrics::slowness::Part;
 use crate::server::node::monitor::report::Reporter;
 use crate::server::node::transport::addresses::Advertised;
 use crate::server::node::transport::frame::{FRAME_HEADER_BYTES, Frame, FrameReader, position};
-use crate::server::node::transport::handshake::{HANDSHAKE_TIMEOUT, Hello, RECEIPTS_SINCE, readable_level};
+use crate::server::node::transport::handshake::{HANDSHAKE_TIMEOUT, Hello, RECEIPTS_SINCE};
 use crate::server::node::transport::links::Incoming;
 use crate::server::node::transport::opening::{HANDSHAKES_MAX, Opening};
 use crate::server::node::transport::peers::Lane;
@@ -125,9 +126,8 @@ impl Acceptor {
     async fn open(self: Arc<Self>, visit: Visit) -> io::Result<Option<Connection>> {
         let Acceptor { gate, port, .. } = &*self;
         let server = rpc::Server {
-            identity: gate.own,
+            callee: gate.callee,
             client: &gate.client,
-            is_sharded: port.calls.is_some(),
             tokens: &port.tokens,
             links: &port.links,
             dialers: &port.dialers,
@@ -137,7 +137,7 @@ impl Acceptor {
             Visit::New(incoming, Opening::Hello(greeting)) if greeting.hello.lane == Lane::Request => {
                 let (admitted, request) =
                     timeout(HANDSHAKE_TIMEOUT, gate.admit(incoming, &greeting)).await??;
-                port.deliver(gate.own.cluster, admitted, request);
+                port.deliver(gate.callee, admitted, request);
             }
             Visit::New(mut incoming, Opening::Hello(greeting)) if greeting.hello.lane == Lane::CallBack => {
                 timeout(HANDSHAKE_TIMEOUT, gate.answer(&mut incoming, &greeting)).await??;
@@ -147,7 +147,7 @@ impl Acceptor {
                 return timeout(HANDSHAKE_TIMEOUT, self.enter(incoming, greeting)).await?.map(Some);
             }
             Visit::New(incoming, Opening::Unproven(request)) => {
-                port.deliver(gate.own.cluster, gate.admit_unproven(incoming, &request)?, request);
+                port.deliver(gate.callee, gate.admit_unproven(incoming, &request)?, request);
             }
             Visit::New(incoming, Opening::Inquiry(inquiry)) => {
                 timeout(RPC_TIMEOUT, inquiries::serve(incoming, inquiry, server, &gate.admission)).await??;
@@ -264,7 +264,7 @@ impl Acceptor {
                 continue;
             }
             let mut packet: Packet = from_bytes(content)?;
-            if packet.from() != from || packet.to() != self.gate.own.member {
+            if !self.gate.callee.takes_packet(from, packet.from(), packet.to()) {
                 return Err(invalid());
             }
             if let Packet::Raft { envelope, .. } = &packet {

@@ -16,6 +16,7 @@ use crate::core::host::address::Address;
 use crate::core::host::admission::{Claim, Incarnation, LogPosition};
 use crate::core::machine::Level;
 use crate::core::raft::NodeId;
+use crate::core::requests::handshakes::can_read;
 use crate::server::handoff::{Sender, Watch};
 use crate::server::node::client::Client;
 use crate::server::node::error::ServerError;
@@ -25,7 +26,7 @@ use crate::server::node::process::{Event, Process};
 use crate::server::node::transport::addresses::Addresses;
 use crate::server::node::transport::failures::{Outage, explain};
 use crate::server::node::transport::handshake::{
-    ENTRIES_SINCE, HANDSHAKE_TIMEOUT, Hello, VERDICT_HEADER_BYTES, Verdict, check_level,
+    ENTRIES_SINCE, HANDSHAKE_TIMEOUT, Hello, VERDICT_HEADER_BYTES, Verdict,
 };
 use crate::server::node::transport::links::{Link, Links, send};
 use crate::server::node::transport::peers::Lane;
@@ -179,10 +180,9 @@ impl Dialer {
             send(&mut link.stream, &hello.to_bytes()).await?;
             let verdict = read_verdict(&mut link.stream).await?;
             // The peer judges the version by the level that it knows, and it may have missed a rise.
-            if let Verdict::Accepted(version) = verdict
-                && let Err(refusal) = check_level(version, self.level())
-            {
-                return Ok((link, refusal));
+            let level = self.level();
+            if matches!(verdict, Verdict::Accepted(version) if !can_read(version, level)) {
+                return Ok((link, Verdict::outdated(level)));
             }
             Ok((link, verdict))
         };

@@ -1,4 +1,5 @@
-//! Decides which incoming connections a group serves. Only an [`Admitted`] connection reaches the handler of a request.
+//! Passes the incoming connections of a group through the [checks](handshakes), and words and logs their refusals. Only
+//! an [`Admitted`] connection reaches the handler of a request.
 
 use std::future::pending;
 use std::io;
@@ -8,14 +9,13 @@ use std::sync::Weak;
 use super::dial::Dialer;
 use crate::core::host::admission::{Answer, Claim, Identity, Permit};
 use crate::core::machine::Level;
-use crate::core::raft::{MemberChange, NodeId};
+use crate::core::raft::NodeId;
+use crate::core::requests::handshakes::{self, Callee, Group, PROOF_LEVEL, Rejection, readable_level};
 use crate::server::handoff::Sender;
 use crate::server::node::client::Client;
 use crate::server::node::membership::admission::{self, Command};
 use crate::server::node::membership::wait_for_removal;
-use crate::server::node::transport::handshake::{
-    Hello, PROOF_LEVEL, Verdict, check_level, common_version, readable_level,
-};
+use crate::server::node::transport::handshake::{Hello, Verdict};
 use crate::server::node::transport::links::{Incoming, TlsMismatch, send};
 use crate::server::node::transport::peers::Lane;
 use crate::server::node::transport::requests::Request;
@@ -52,7 +52,7 @@ impl Admitted {
 
 /// What a group needs to answer a handshake.
 pub(super) struct Gate {
-    pub(super) own: Identity,
+    pub(super) callee: Callee,
     pub(super) client: Client,
     pub(super) admission: Sender<Command>,
     /// For a data group, the meta group of this member.
@@ -93,10 +93,20 @@ async fn wait_for_level(group: &Client, level: Level) {
     }
 }
 
-async fn ask(admission: &Sender<Command>, claim: &Claim) -> Result<Answer, Verdict> {
-    let answer = admission::ask(admission, |responder| Command::Answer(claim.clone(), responder)).await;
-    // The group is stopping. That deserves no warning at the peer.
-    answer.ok_or(Verdict::Unavailable(String::new()))
+/// A group that runs in this process.
+struct Running<'a> {
+    client: &'a Client,
+    admission: &'a Sender<Command>,
+}
+
+impl Group for Running<'_> {
+    fn level(&self) -> Level {
+        self.client.level()
+    }
+
+    async fn answer(&self, claim: &Claim) -> Option<Answer> {
+        admission::ask(self.admission, |responder| Command::Answer(claim.clone(), responder)).await
+    }
 }
 
 impl Gate {
@@ -105,89 +115,83 @@ impl Gate {
     /// # Errors
     /// The peer is not accepted, or the connection ended.
     pub(super) async fn answer(&self, incoming: &mut Incoming, greeting: &Greeting) -> io::Result<Permit> {
-        match self.decide(greeting, incoming.ends).await {
+        match self.decide(greeting).await {
             Ok((version, permit)) => {
                 send(&mut incoming.stream, &Verdict::Accepted(version).to_bytes()).await?;
                 Ok(permit)
             }
-            Err(verdict) => {
+            Err(rejection) => {
+                let verdict = self.explain(rejection, greeting, incoming.ends);
                 send(&mut incoming.stream, &verdict.to_bytes()).await?;
                 Err(io::ErrorKind::ConnectionRefused.into())
             }
         }
     }
 
-    /// An unknown member is not refused: it may have joined while this one was down.
-    async fn decide(&self, greeting: &Greeting, ends: Option<Ends>) -> Result<(u16, Permit), Verdict> {
-        let Greeting { hello, versions, tls } = greeting;
-        if let Err(mismatch) = tls {
-            return Err(Verdict::Unavailable(mismatch.to_string()));
-        }
-        if hello.cluster != self.own.cluster {
-            log_stranger(ends);
-            return Err(Verdict::OtherCluster);
-        }
-        // The peer tries every address that a member has had, so this is no reason for a warning here.
-        if hello.to != self.own.member {
-            return Err(Verdict::Unavailable(format!(
-                "this address belongs to member {:x}, not to member {:x}",
-                self.own.member, hello.to
-            )));
-        }
-        let version =
-            common_version(versions).map_err(|mismatch| Verdict::Unavailable(mismatch.to_string()))?;
-        let level = self.client.level();
-        if let Err(verdict) = check_level(version, level) {
-            log_outdated(ends, hello.claim.from, level);
-            return Err(verdict);
-        }
-        self.check_holder(hello, version, ends).await?;
+    async fn decide(&self, Greeting { hello, versions, tls }: &Greeting) -> Result<(u16, Permit), Rejection> {
+        let presented = handshakes::Greeting {
+            fits_tls: tls.is_ok(),
+            to: Identity { cluster: hello.cluster, member: hello.to },
+            versions: versions.clone(),
+            claim: &hello.claim,
+            holder: hello.holder.as_ref(),
+        };
+        let group = Running { client: &self.client, admission: &self.admission };
+        let first = self.first.as_ref().and_then(Weak::upgrade);
+        let meta = first.as_ref().map(|first| Running { client: &first.client, admission: &first.admission });
+        handshakes::accept(self.callee, &group, meta.as_ref(), &presented).await
+    }
 
-        match ask(&self.admission, &hello.claim).await? {
-            Answer::Accepted(permit) => Ok((version, permit)),
-            Answer::Stranger => {
+    /// The verdict for a caller that is not accepted. Logs the rejections that an operator must know of.
+    fn explain(&self, rejection: Rejection, greeting: &Greeting, ends: Option<Ends>) -> Verdict {
+        let Greeting { hello, versions, tls } = greeting;
+        match rejection {
+            Rejection::Tls => Verdict::Unavailable(tls.expect_err("the use of TLS does not fit").to_string()),
+            Rejection::OtherCluster => {
                 log_stranger(ends);
-                Err(Verdict::OtherCluster)
+                Verdict::OtherCluster
             }
-            Answer::WrongReceiver => {
+            // The peer tries every address that a member has had, so this is no reason for a warning here.
+            Rejection::OtherMember => Verdict::Unavailable(format!(
+                "this address belongs to member {:x}, not to member {:x}",
+                self.callee.identity.member, hello.to
+            )),
+            Rejection::NoCommonVersion => Verdict::no_common_version(versions),
+            Rejection::Outdated(level) => {
+                log_outdated(ends, hello.claim.from, level);
+                Verdict::outdated(level)
+            }
+            // That deserves no warning at the peer.
+            Rejection::Stopping => Verdict::Unavailable(String::new()),
+            Rejection::Holder { is_foreign } => {
+                if is_foreign {
+                    log_stranger(ends);
+                }
+                let reason =
+                    "the member at that address belongs to another cluster, or does not admit this member";
+                Verdict::Unavailable(reason.to_owned())
+            }
+            Rejection::WrongReceiver => {
                 let cause = "the caller knows this member by another data directory";
                 refusals::log(ends, &cause, "Check --data-dir, and that the caller belongs to this cluster");
-                Err(Verdict::Unavailable(format!(
+                Verdict::Unavailable(format!(
                     "member {:x} at that address has a different data directory than before, or belongs to \
                      another cluster",
                     hello.to
-                )))
+                ))
             }
-            Answer::Refused { refusal, is_proven } => {
-                Err(Verdict::Refused { reason: refusal.to_string(), is_proven })
+            Rejection::Refused { refusal, is_proven } => {
+                Verdict::Refused { reason: refusal.to_string(), is_proven }
             }
-            Answer::Removed { is_proven } => {
+            Rejection::Removed { is_proven } => {
                 // Packets are still on their way after every removal, and deserve no warning.
                 if hello.lane == Lane::Request {
                     let cause = format_args!("member {:x} was removed from the cluster", hello.claim.from);
                     refusals::log(ends, &cause, "Stop that member");
                 }
-                Err(Verdict::Removed { is_proven })
+                Verdict::Removed { is_proven }
             }
         }
-    }
-
-    /// Checks the member that holds the calling replica. A new replica has met no peer, so its own claim cannot tell it
-    /// from a replica of another cluster with the same ids.
-    async fn check_holder(&self, hello: &Hello, version: u16, ends: Option<Ends>) -> Result<(), Verdict> {
-        let Some(first) = &self.first else { return Ok(()) };
-        let first = first.upgrade().ok_or(Verdict::Unavailable(String::new()))?;
-        check_level(version, first.client.level())?;
-        // An earlier release does not name the holder.
-        let Some(holder) = &hello.holder else { return Ok(()) };
-        match ask(&first.admission, holder).await? {
-            Answer::Accepted(_) => return Ok(()),
-            Answer::Stranger | Answer::WrongReceiver => log_stranger(ends),
-            _ => {}
-        }
-        // Any other verdict could end the replica. The meta group decides whether its member goes on.
-        let reason = "the member at that address belongs to another cluster, or does not admit this member";
-        Err(Verdict::Unavailable(reason.to_owned()))
     }
 
     /// Answers the handshake of a connection for a request, and reads that request.
@@ -199,15 +203,7 @@ impl Gate {
         self.answer(&mut incoming, greeting).await?;
         let caller = greeting.hello.claim.from;
         let request = Request::of(&rpc::read_request(&mut incoming.stream).await?)?;
-        // The handshake has proven one member of one group, so the request must not speak for another.
-        let is_covered = match &request {
-            Request::Fetch(from, _) => *from == Identity { member: caller, ..self.own },
-            // The caller has no replica of that group yet, so it proves itself as a member of the meta group.
-            Request::Identify(..) | Request::Members(_) => self.first.is_none(),
-            Request::Calls(cluster) => self.first.is_none() && *cluster == self.own.cluster,
-            _ => request.cluster() == self.own.cluster,
-        };
-        if !is_covered {
+        if !self.callee.covers(caller, request.demand()) {
             return Err(io::ErrorKind::InvalidData.into());
         }
         Ok((Admitted { stream: incoming.stream, caller: Some(caller) }, request))
@@ -215,13 +211,7 @@ impl Gate {
 
     /// Admits a request without a handshake, for as long as a member may run a release that sends such requests.
     pub(super) fn admit_unproven(&self, incoming: Incoming, request: &Request) -> io::Result<Admitted> {
-        assert!(self.first.is_none(), "only the first group knows the level of the whole cluster");
-        // Release 0.1.0 is promised an answer to this at every level. Such a learner has no address and no vote.
-        let adds_learner = match request {
-            Request::Change(_, changes) => matches!(changes[..], [MemberChange::AddLearner(_)]),
-            _ => false,
-        };
-        if self.client.level() >= PROOF_LEVEL && !adds_learner {
+        if !self.callee.admits_unproven(self.client.level(), request.demand()) {
             let remedy = "No member of this cluster runs a release that sends one: check which cluster the \
                           caller belongs to";
             refusals::log(incoming.ends, &"a request came without a handshake", remedy);

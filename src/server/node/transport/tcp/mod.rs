@@ -38,6 +38,7 @@ use super::peers::{Lane, Outgoing};
 use super::{Context, FetchCall, ForwardedChange, GroupQueues, Transport, for_each, requests};
 use crate::core::host::address::Address;
 use crate::core::host::admission::{Identity, LogPosition};
+use crate::core::requests::handshakes::{Callee, Role};
 use crate::server::handoff::{Publisher, Receiver, Responder, watch};
 use crate::server::node::client::Client;
 use crate::server::node::error::ServerError;
@@ -86,7 +87,14 @@ impl Transport for Tcp {
         let (gossip, heard) = mpsc::channel(gossip::INCOMING_MAX);
 
         let first = self.port.first_dialer.get().cloned();
-        let gate = Gate { own, client: client.clone(), admission: admission.clone(), first: first.clone() };
+        let role = match (&first, &self.port.calls) {
+            (Some(_), _) => Role::Data,
+            (None, Some(_)) => Role::Meta,
+            (None, None) => Role::Only,
+        };
+        let callee = Callee { identity: own, role };
+        let gate =
+            Gate { callee, client: client.clone(), admission: admission.clone(), first: first.clone() };
         let dialer = Arc::new(Dialer {
             links: self.port.links.clone(),
             call_backs: self.port.call_backs.clone(),

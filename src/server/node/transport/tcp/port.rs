@@ -12,6 +12,7 @@ use tokio::time::timeout;
 use super::dial::Dialer;
 use super::{Admitted, Dialers, Tcp};
 use crate::core::host::address::Address;
+use crate::core::requests::handshakes::{Callee, receiver};
 use crate::server::node::client::removal::Remover;
 use crate::server::node::transport::addresses::Addresses;
 use crate::server::node::transport::handshake::{HANDSHAKE_TIMEOUT, Verdict};
@@ -132,10 +133,7 @@ impl PeerPort {
             Opening::Inquiry(Inquiry::Withdraw(hello)) => hello.cluster,
             Opening::Inquiry(_) | Opening::Unproven(_) => first,
         };
-        // The cluster id of a data group differs from that of the meta group only in the low 16 bits.
-        let is_sharded = self.calls.is_some();
-        let is_own_group = is_sharded && u16::try_from(cluster ^ first).is_ok();
-        let receiver = if is_own_group { cluster } else { first };
+        let receiver = receiver(cluster, first, self.calls.is_some());
         match (self.inbox(receiver), opening) {
             (Some(inbox), opening) => drop(inbox.try_send(Visit::New(incoming, opening))),
             // The replica is about to start, or has moved away. That deserves no warning at the peer.
@@ -147,16 +145,13 @@ impl PeerPort {
         Ok(())
     }
 
-    /// Passes a request to its handler. `admitter` is the cluster id of the group that has admitted the connection. If
+    /// Passes a request to its handler. `admitter` is the group that has admitted the connection. If
     /// there is no handler, or its queue is full, the connection is closed.
-    pub(super) fn deliver(&self, admitter: u64, admitted: Admitted, request: Request) {
-        match (&self.calls, request) {
-            (Some(calls), Request::Calls(cluster)) if cluster == admitter => drop(calls.try_send(admitted)),
-            (_, request) => {
-                if let Some(inbox) = self.inbox(request.cluster()) {
-                    drop(inbox.try_send(Visit::Admitted(admitted, request)));
-                }
-            }
+    pub(super) fn deliver(&self, admitter: Callee, admitted: Admitted, request: Request) {
+        if let Some(calls) = self.calls.as_ref().filter(|_| admitter.opens_calls(request.demand())) {
+            drop(calls.try_send(admitted));
+        } else if let Some(inbox) = self.inbox(request.cluster()) {
+            drop(inbox.try_send(Visit::Admitted(admitted, request)));
         }
     }
 }

@@ -147,6 +147,12 @@ async fn assert_only_members_are_answered(port: &Port, cluster: u64) {
         }
     }
 
+    // Only release 0.1.0 is promised an answer to this, and it has no shards.
+    for group in [cluster, cluster ^ 1] {
+        let add_learner = [&[1], &words(&[group])[..], &[1, 0, 0, 0, 0], &words(&[77])[..]].concat();
+        assert_eq!(port.call(None, &add_learner).await, (None, false), "a learner without a handshake");
+    }
+
     let [_, _, (_, fetch), ..] = requests(cluster);
     assert!(!port.call(Some(&hello([cluster, 4, 1], None)), &fetch).await.1, "a fetch for another member");
 
