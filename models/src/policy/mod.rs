@@ -70,6 +70,7 @@ pub static CHECKS: &[Check] = &[
     check("rates", 42_252, rates::buckets),
     check("rate-precedence", 5_000, rates::precedence),
     check("rate-table", 6, rates::crowds),
+    check("rate-classes", 6_045, rates::classes),
     check("strangers", 345_240, handshakes::strangers),
     check("stranger-bugs", 12, handshakes::bugs),
     check("joins", 80_476, joins::applications),

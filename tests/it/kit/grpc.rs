@@ -49,6 +49,17 @@ impl Member {
     }
 }
 
+/// The paths of all gRPC methods.
+pub(crate) fn methods() -> Vec<&'static str> {
+    let strings = include_str!("../../../src/server/proto/generated/method.rs").split('"').skip(1).step_by(2);
+    strings.filter(|path| !path.ends_with('/')).collect()
+}
+
+/// The end of a method's path, such as `KV/Put`.
+pub(crate) fn short(path: &str) -> &str {
+    path.rsplit('.').next().expect("a split has a part")
+}
+
 /// A client that is ready for one call, and the path of its method.
 pub(crate) async fn prepare(channel: Channel, path: &str) -> Result<(Grpc<Channel>, PathAndQuery), Status> {
     let mut client = Grpc::new(channel).max_decoding_message_size(usize::MAX);

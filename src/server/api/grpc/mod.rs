@@ -189,7 +189,7 @@ impl Intake {
         let decoded = read.and_then(|(bytes, held)| Ok((message::<I>(bytes.into())?, held)))?;
         trace.describe(&decoded.0);
         let authorized = caller::admit().await;
-        if let Some(doubt) = throttle::check(trace, authorized.is_ok())?
+        if let Some(doubt) = throttle::check(trace)?
             && let Err(refusal) = Box::pin(throttle::resolve(trace, doubt, authorized.is_ok())).await
         {
             drop(decoded);

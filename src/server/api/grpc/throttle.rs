@@ -1,31 +1,31 @@
-//! Decides which calls count against a client's rate limit, and refuses those that exceed it.
+//! Counts every call against its client's rate limit, and refuses or delays those that exceed it.
 //!
-//! Only calls for keys, leases, locks and elections count. A refused renewal would end a lease, a refused probe would
-//! restart a healthy process, and a refused login or change of a limit would lock the operator out.
+//! Only calls for keys, leases, locks and elections are refused. A refused renewal would end a lease, a refused probe would
+//! restart a healthy process, and a refused login or change of a limit would lock the operator out. Those calls pay and
+//! never wait. All other calls wait their turn, and then pay.
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use tokio::task::spawn_blocking;
-use tokio::time::sleep;
 use tonic::Status;
 
+use super::Remote;
 use super::trace::Trace;
 use crate::core::kv::{EngineError, LeaseId};
-use crate::core::machine::{Mode, Principal, Tables};
-use crate::core::requests::rates::{Exceeded, Kind};
+use crate::core::machine::{Mode, Principal, RateLimit, Tables};
+use crate::core::requests::rates::{Class, Cost, Kind};
 use crate::server::api::errors;
 use crate::server::api::errors::rules::over_rate;
+use crate::server::api::member::rates::Metered;
 use crate::server::api::member::{Member, caller};
-use crate::server::api::observe::{Origin, Request};
+use crate::server::api::observe::Request;
 use crate::server::node::SharedEngine;
-use crate::server::proto::method::{election, kv, lease, lock};
+use crate::server::proto::method::{auth, cluster, election, health, kv, lease, limits, lock, maintenance};
 
 /// How long a refusal waits before it is sent. A client that retries at once would otherwise send far more requests
 /// than it did without a limit, when each one waited for the log.
 pub(super) const REFUSAL_DELAY: Duration = Duration::from_millis(10);
-
-/// The longest time for which a new watcher or a release waits for its client's rate.
-const DELAY_MAX: Duration = Duration::from_secs(1);
 
 /// The keys that `etcdctl endpoint health` and Kubernetes' API server read as a probe.
 const PROBED_KEYS: [&[u8]; 2] = [b"health", b"/registry/health"];
@@ -33,74 +33,145 @@ const PROBED_KEYS: [&[u8]; 2] = [b"health", b"/registry/health"];
 /// A key of that name with a larger value belongs to an application, so its reads count.
 const PROBED_BYTES_MAX: usize = 1024;
 
-/// The rate that a call with one request counts against, if any.
-fn kind_of(request: &Request<'_>) -> Option<Kind> {
-    Some(match request.path {
-        kv::PUT | kv::DELETE_RANGE | kv::COMPACT => Kind::Write,
-        kv::TXN if request.subject.writes => Kind::Write,
-        kv::RANGE | kv::RANGE_STREAM | kv::TXN => Kind::Read,
-        lease::LEASE_TIME_TO_LIVE | lease::LEASE_LEASES | election::LEADER => Kind::Read,
-        lease::LEASE_GRANT | lease::LEASE_REVOKE | lock::LOCK | lock::UNLOCK => Kind::Write,
-        election::CAMPAIGN | election::PROCLAIM | election::RESIGN => Kind::Write,
-        _ => return None,
-    })
+/// The class of a call with one request. A method that is not listed waits its turn, so a new one cannot escape.
+fn class_of(request: &Request<'_>) -> Class {
+    match request.path {
+        kv::RANGE | kv::PUT | kv::DELETE_RANGE | kv::TXN | kv::RANGE_STREAM | kv::COMPACT => Class::Keys,
+        election::OBSERVE => Class::Events,
+        // `etcdctl endpoint health` lists the alarms, and clients probe a member with `Status`.
+        maintenance::ALARM if !request.subject.writes => Class::Liveness,
+        health::CHECK | health::WATCH | maintenance::STATUS => Class::Liveness,
+        // Clients and `dkv limit list` find the other members with this call.
+        cluster::MEMBER_LIST => Class::Liveness,
+        path if [lease::PREFIX, lock::PREFIX, election::PREFIX].iter().any(|it| path.starts_with(it)) => {
+            Class::Keys
+        }
+        _ => Class::Other,
+    }
 }
 
-/// The principals that match a client. A revoked token still names its user, but must not use up that user's rates.
-fn principals(origin: &Origin, is_authorized: bool) -> Vec<Principal> {
-    let user = origin.user().filter(|_| is_authorized).map(|name| Principal::User(name.to_owned()));
-    let certificate = origin.certificate.as_ref().map(|name| Principal::Certificate(name.to_string()));
-    let address = origin.address.map(|address| Principal::Address(address.ip().to_canonical()));
+/// Whether the operator needs a call to lift a limit. Logins wait for their turn to be hashed instead.
+fn lifts_limits(request: &Request<'_>) -> bool {
+    request.path == auth::AUTHENTICATE || request.path.starts_with(limits::PREFIX)
+}
+
+fn cost_of(request: &Request<'_>, class: Class) -> Cost {
+    let kind = if request.is_change() { Kind::Write } else { Kind::Read };
+    Cost { class, kind: Some(kind), bytes: request.received_bytes }
+}
+
+fn principals(user: Option<&str>, certificate: Option<&str>, address: Option<SocketAddr>) -> Vec<Principal> {
+    let user = user.map(|name| Principal::User(name.to_owned()));
+    let certificate = certificate.map(|name| Principal::Certificate(name.to_owned()));
+    let address = address.map(|address| Principal::Address(address.ip().to_canonical()));
     [user, certificate, address].into_iter().flatten().collect()
 }
 
-/// Logs a limit that the call exceeds, and returns it if it is enforced.
-fn enforced(trace: &Trace, exceeded: Option<Exceeded>) -> Option<Exceeded> {
-    let exceeded = exceeded?;
-    trace.report_excess(&exceeded.limit);
-    (exceeded.limit.mode == Mode::Enforce).then_some(exceeded)
+/// The principals that match a caller. A revoked token still names its user, but must not use up that user's rates.
+fn identify(trace: &Trace, member: &Member) -> Vec<Principal> {
+    let origin = trace.request().origin;
+    let user = origin.user().filter(|_| member.knows_caller());
+    principals(user, origin.certificate.as_deref(), origin.address)
+}
+
+/// A request that exceeds an enforced limit.
+pub(crate) struct Excess {
+    limit: RateLimit,
+    cost: Cost,
+    metered: Metered,
+}
+
+/// Counts a request, and logs a limit that it exceeds. Unless that is enforced, `keep` gets the payers of its reply.
+fn admit(
+    trace: &Trace,
+    cost: Cost,
+    keep: impl FnOnce(&Member, Metered),
+) -> Result<Option<Box<Excess>>, Status> {
+    caller::with_member(|member| {
+        let mut metered = member.admit(|| identify(trace, member), cost)?;
+        if let Some(exceeded) = metered.exceeded.take() {
+            trace.report_excess(&exceeded.limit);
+            if exceeded.limit.mode == Mode::Enforce {
+                return Ok(Some(Box::new(Excess { limit: exceeded.limit, cost, metered })));
+            }
+        }
+        keep(member, metered);
+        Ok(None)
+    })?
+}
+
+/// Counts a request and its replies, unless it exceeds an enforced limit.
+fn count(trace: &Trace, cost: Cost) -> Result<Option<Box<Excess>>, Status> {
+    admit(trace, cost, |member, metered| trace.set_meter(member.meter(metered)))
+}
+
+/// Counts a request and its replies, whatever the limits say.
+fn pay(trace: &Trace, cost: Cost) -> Result<(), Status> {
+    caller::with_member(|member| {
+        let metered = member.pay(|| identify(trace, member), cost)?;
+        trace.set_meter(member.meter(metered));
+        Ok(())
+    })?
+}
+
+impl Excess {
+    /// Waits for the request's turn, and counts it. Returns the payers of its reply.
+    async fn wait(self, member: &Member) -> Result<Metered, Status> {
+        let Excess { limit, cost, mut metered } = self;
+        let payer = member.wait_for_turn(&limit, &metered.client, cost).await?;
+        metered.payers.extend(payer);
+        Ok(metered)
+    }
+
+    /// Waits for the request's turn, and counts it and its replies.
+    pub(crate) async fn wait_and_count(self, trace: &Trace) -> Result<(), Status> {
+        let member = caller::member()?;
+        let metered = self.wait(&member).await?;
+        trace.set_meter(member.meter(metered));
+        Ok(())
+    }
 }
 
 /// What [`check`] leaves to be done before a request runs.
 pub(super) enum Doubt {
     /// The request may be a probe, and has not been counted.
     Probe,
-    /// The request exceeds an enforced limit.
-    Over(Kind, Box<Exceeded>),
+    Over(Box<Excess>),
 }
 
-/// Counts the only request of the current call. `is_authorized` says whether its caller may use the method.
-pub(super) fn check(trace: &Trace, is_authorized: bool) -> Result<Option<Doubt>, Status> {
+/// Counts the only request of the current call.
+pub(super) fn check(trace: &Trace) -> Result<Option<Doubt>, Status> {
     let request = trace.request();
-    let Some(kind) = kind_of(&request) else { return Ok(None) };
     if request.path == kv::RANGE && request.subject.only_key().is_some_and(|key| PROBED_KEYS.contains(&key)) {
         return Ok(caller::with_member(Member::has_rate_limits)??.then_some(Doubt::Probe));
     }
-    Ok(count(trace, kind, is_authorized)?.map(|exceeded| Doubt::Over(kind, Box::new(exceeded))))
-}
-
-/// Returns the enforced limit that the request exceeds. Otherwise its replies will count too.
-fn count(trace: &Trace, kind: Kind, is_authorized: bool) -> Result<Option<Exceeded>, Status> {
-    let request = trace.request();
-    let identify = || principals(request.origin, is_authorized);
-    let metered = caller::with_member(|member| member.meter(identify, kind, request.received_bytes))??;
-    if let Some(meter) = metered.meter {
-        trace.meter.get_or_init(|| meter);
+    let cost = cost_of(&request, class_of(&request));
+    if cost.class == Class::Liveness || lifts_limits(&request) {
+        return pay(trace, cost).map(|()| None);
     }
-    Ok(enforced(trace, metered.exceeded))
+    Ok(count(trace, cost)?.map(Doubt::Over))
 }
 
-/// Lets a probe or a release go on, and refuses any other request that is over its limit.
+/// Lets a probe go on, and refuses or delays a request that is over its limit. `is_authorized` says whether its caller
+/// may use the method.
 pub(super) async fn resolve(trace: &Trace, doubt: Doubt, is_authorized: bool) -> Result<(), Status> {
-    let exceeded = match doubt {
-        Doubt::Probe if has_small_value(&trace.request()).await? => None,
-        Doubt::Probe => count(trace, Kind::Read, is_authorized)?,
-        Doubt::Over(kind, exceeded) if is_release(&trace.request()).await? => {
-            return delay(trace, kind, exceeded.wait).await;
+    let request = trace.request();
+    let excess = match doubt {
+        Doubt::Probe if has_small_value(&request).await? => {
+            return pay(trace, cost_of(&request, Class::Liveness));
         }
-        Doubt::Over(_, exceeded) => Some(*exceeded),
+        Doubt::Probe => count(trace, cost_of(&request, Class::Keys))?,
+        Doubt::Over(excess) => Some(excess),
     };
-    exceeded.map_or(Ok(()), |exceeded| Err(over_rate(&exceeded.limit.principal)))
+    let Some(excess) = excess else { return Ok(()) };
+    // A call that fails anyway must not take the turn of one that does not.
+    let may_wait = is_authorized && (excess.cost.class != Class::Keys || is_release(&request).await?);
+    if !may_wait {
+        return Err(over_rate(&excess.limit.principal));
+    }
+    excess.wait_and_count(trace).await?;
+    // The caller may have lost its rights meanwhile.
+    caller::admit().await
 }
 
 /// Answers a question about the latest view on another thread, because that may read the disk.
@@ -140,28 +211,31 @@ async fn is_release(request: &Request<'_>) -> Result<bool, Status> {
     look_up(move |view| Ok(view.index_get(&key)?.is_some_and(|(_, row)| row.lease() == lease))).await
 }
 
-/// Takes one read or write from the current caller's rates, without any bytes.
-fn take_request(trace: &Trace, kind: Kind) -> Result<Option<Exceeded>, Status> {
-    let metered = caller::with_member(|member| {
-        member.meter(|| principals(trace.request().origin, member.knows_caller()), kind, 0)
-    });
-    Ok(metered??.exceeded)
-}
-
-/// Slows a request that is over its limit, but must not be refused.
-async fn delay(trace: &Trace, kind: Kind, wait: Duration) -> Result<(), Status> {
-    sleep(wait.min(DELAY_MAX)).await;
-    if wait <= DELAY_MAX {
-        take_request(trace, kind)?;
+/// Counts a new watcher as a read. One over the rate is delayed and never refused: it may resume a running watch, and
+/// clients do not retry a watcher that is cancelled. Its bytes count with the stream's [events](count_events).
+pub(crate) async fn pace_watcher(trace: &Trace) -> Result<(), Status> {
+    let cost = Cost { class: Class::Keys, kind: Some(Kind::Read), bytes: 0 };
+    if let Some(excess) = admit(trace, cost, |_, _| ())? {
+        let member = caller::member()?;
+        excess.wait(&member).await?;
     }
     Ok(())
 }
 
-/// Counts a new watcher as a read. One over the rate is delayed and never refused: it may resume a running watch, and
-/// clients do not retry a watcher that is cancelled.
-pub(crate) async fn pace_watcher(trace: &Trace) -> Result<(), Status> {
-    match enforced(trace, take_request(trace, Kind::Read)?) {
-        Some(exceeded) => delay(trace, Kind::Read, exceeded.wait).await,
-        None => Ok(()),
-    }
+/// Counts the events that a stream sends next. If the client is over its rate, they must [wait](Excess::wait_and_count).
+pub(crate) fn count_events(trace: &Trace) -> Result<Option<Box<Excess>>, Status> {
+    count(trace, Cost { class: Class::Events, kind: None, bytes: trace.take_unpaid_bytes() })
+}
+
+/// Counts the bytes of the renewals that a stream has received, and of their replies. They are no writes, because a client
+/// cannot renew less often.
+pub(crate) fn pay_for_renewals(trace: &Trace) -> Result<(), Status> {
+    pay(trace, Cost { class: Class::Liveness, kind: None, bytes: trace.take_unpaid_bytes() })
+}
+
+/// Counts a request for a monitoring route as a probe. Its reply has no keys, and does not count.
+pub(crate) fn pay_for_page(member: &Member, remote: &Remote) {
+    let identify = || principals(None, remote.certificate.as_deref(), remote.address);
+    // A probe must be answered even if the limits cannot be read. The member logs that error.
+    drop(member.pay(identify, Cost { class: Class::Liveness, kind: Some(Kind::Read), bytes: 0 }));
 }

@@ -1,7 +1,7 @@
 //! What the parts of one call report about it, to the metrics and to the [observers](crate::server::api::observe).
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use tonic::Status;
@@ -23,8 +23,10 @@ pub(crate) struct Trace {
     subject: OnceLock<Subject>,
     received_bytes: AtomicU64,
     sent_bytes: AtomicU64,
-    /// Present if the replies count against a rate limit.
-    pub(super) meter: OnceLock<Meter>,
+    /// How many of the received bytes have counted against a rate limit.
+    paid_bytes: AtomicU64,
+    /// Present if the replies count against a rate limit. A long stream replaces it, because limits change.
+    meter: Mutex<Option<Meter>>,
 }
 
 impl Trace {
@@ -44,6 +46,7 @@ impl Trace {
             subject: Default::default(),
             received_bytes: Default::default(),
             sent_bytes: Default::default(),
+            paid_bytes: Default::default(),
             meter: Default::default(),
         }
     }
@@ -60,13 +63,23 @@ impl Trace {
     pub(super) fn count_sent(&self, bytes: usize) {
         self.calls.sent_bytes.add(bytes as u64);
         self.sent_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
-        if let Some(meter) = self.meter.get() {
+        if let Some(meter) = &*self.meter.lock().expect("no holder panics") {
             meter.charge(bytes as u64);
         }
         if !self.is_unary {
             let traffic = Request { received_bytes: 0, sent_bytes: bytes as u64, ..self.request() };
             self.calls.observers.samples.count(&traffic, 0, None);
         }
+    }
+
+    pub(super) fn set_meter(&self, meter: Option<Meter>) {
+        *self.meter.lock().expect("no holder panics") = meter;
+    }
+
+    /// The bytes that a stream has received since the last call of this.
+    pub(super) fn take_unpaid_bytes(&self) -> u64 {
+        let received = self.received_bytes.load(Ordering::Relaxed);
+        received.saturating_sub(self.paid_bytes.swap(received, Ordering::Relaxed))
     }
 
     /// Notes the only request of a call.

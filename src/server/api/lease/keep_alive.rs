@@ -19,6 +19,7 @@ use crate::core::machine::{Refusal, Response};
 use crate::core::replica::Failure;
 use crate::server::api::errors;
 use crate::server::api::grpc::stream::{Reader, Writer};
+use crate::server::api::grpc::throttle::pay_for_renewals;
 use crate::server::node::client::Client;
 use crate::server::node::client::renewals::{BATCH_LEASES, Next, Renewal, RenewalError, Renewed};
 use crate::server::proto::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
@@ -81,6 +82,7 @@ impl LeaseService {
                 let Some(request) = next else { break };
                 ids.push(LeaseId(request.id));
             }
+            pay_for_renewals(&writer.trace)?;
             let client = &self.member.client;
             let checked_version = client.accounts().version;
             require_leases(&client.view(), Access::Write, &ids, writer.share()).await?;

@@ -14,6 +14,7 @@ use crate::server::api::errors::takeover::require_serving;
 use crate::server::api::grpc::budget::{Held, Share};
 use crate::server::api::grpc::reply::{Field, Reply};
 use crate::server::api::grpc::stream::Writer;
+use crate::server::api::grpc::throttle::count_events;
 use crate::server::api::grpc::walk::Walk;
 use crate::server::api::member::caller::{self, HeldKeys};
 use crate::server::proto::{
@@ -112,6 +113,9 @@ impl LockService {
             drop(view);
             while let Some(Observation { leader, watcher }) = next {
                 if let Some((revision, leader)) = leader {
+                    if let Some(excess) = count_events(&writer.trace)? {
+                        excess.wait_and_count(&writer.trace).await?;
+                    }
                     writer.send_reply(self.leader_reply(revision, leader)).await?;
                 }
                 let event = self.watches.first_event(vec![watcher]).await?;

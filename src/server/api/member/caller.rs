@@ -81,6 +81,11 @@ fn member_and_policy() -> Result<(Arc<Member>, Policy), Status> {
     with_context(|context| (Arc::clone(&context.member), context.policy)).ok_or_else(no_context)
 }
 
+/// The member that serves the current call.
+pub(crate) fn member() -> Result<Arc<Member>, Status> {
+    with_context(|context| Arc::clone(&context.member)).ok_or_else(no_context)
+}
+
 /// Looks at the member that serves the current call.
 pub(crate) fn with_member<T>(look: impl FnOnce(&Member) -> T) -> Result<T, Status> {
     with_context(|context| look(&context.member)).ok_or_else(no_context)

@@ -9,6 +9,7 @@
 //! | `corruption` | refuses calls while the store may be corrupt |
 //! | `levels` | refuses a call that needs a higher feature level |
 //! | [`rates`] | counts a request against the rate limit of its client |
+//! | [`lines`] | lets the requests of one client wait their turn |
 //! | `mirror` | passes writes and reads through etcd during a takeover |
 //! | [`contact`] | asks other members for their status |
 
@@ -17,6 +18,7 @@ pub(crate) mod contact;
 mod corruption;
 pub(crate) mod leadership;
 mod levels;
+pub(crate) mod lines;
 mod methods;
 mod mirror;
 pub(crate) mod rates;

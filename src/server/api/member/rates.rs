@@ -1,23 +1,31 @@
-//! Gives this member's [`Limiter`] the replicated limits and the time.
+//! Gives this member's [`Limiter`] the replicated limits and the time, and lets requests wait for it.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::Instant;
+use std::time::{Duration, Instant};
+
+use tokio::time::sleep;
+use tonic::Status;
 
 use super::Member;
+use super::lines::Lines;
 use crate::core::kv::{EngineError, View};
 use crate::core::machine::{Principal, RATE_LIMITS_ROW, RateLimit, Table, Tables};
 use crate::core::raft::{Bytes, Index};
-use crate::core::requests::rates::{Exceeded, Kind, Limiter};
+use crate::core::requests::rates::{Cost, Exceeded, Limiter, Payer, own_key};
 
 /// How many busy clients get buckets of their own under the default limit.
 const CLIENTS_MAX: usize = 16_384;
+
+/// The longest wait at the front of a line. So even a rate of 0 lets one request pass in this time.
+const TURN_MAX: Duration = Duration::from_secs(1);
 
 pub(super) struct Rates {
     start: Instant,
     /// Whether the limiter has any limit. Without one, a call takes no lock.
     has_limits: AtomicBool,
     loaded: Mutex<Loaded>,
+    lines: Lines,
 }
 
 struct Loaded {
@@ -31,7 +39,12 @@ struct Loaded {
 impl Rates {
     pub(super) fn new() -> Rates {
         let loaded = Loaded { limiter: Limiter::new(CLIENTS_MAX), source: None, applied: Index::ZERO };
-        Rates { start: Instant::now(), has_limits: AtomicBool::new(false), loaded: Mutex::new(loaded) }
+        Rates {
+            start: Instant::now(),
+            has_limits: AtomicBool::new(false),
+            loaded: Mutex::new(loaded),
+            lines: Lines::default(),
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, Loaded> {
@@ -43,7 +56,7 @@ impl Rates {
 pub(crate) struct Meter {
     rates: Arc<Rates>,
     client: Vec<Principal>,
-    payers: Vec<Principal>,
+    payers: Vec<Payer>,
 }
 
 impl Meter {
@@ -57,7 +70,8 @@ impl Meter {
 #[derive(Default)]
 pub(crate) struct Metered {
     pub(crate) exceeded: Option<Exceeded>,
-    pub(crate) meter: Option<Meter>,
+    pub(crate) client: Vec<Principal>,
+    pub(crate) payers: Vec<Payer>,
 }
 
 impl Member {
@@ -86,18 +100,54 @@ impl Member {
     }
 
     /// Counts a request against the limits of its client. `identify` is called only if there are limits.
-    pub(crate) fn meter(
+    pub(crate) fn admit(
         &self,
         identify: impl FnOnce() -> Vec<Principal>,
-        kind: Kind,
-        bytes: u64,
+        cost: Cost,
     ) -> Result<Metered, EngineError> {
         let Some(mut loaded) = self.limiter()? else { return Ok(Metered::default()) };
         let client = identify();
-        let verdict = loaded.limiter.admit(&client, kind, bytes, self.rates.start.elapsed());
-        let payers = verdict.payers;
-        let meter = (!payers.is_empty()).then(|| Meter { rates: Arc::clone(&self.rates), client, payers });
-        Ok(Metered { exceeded: verdict.exceeded, meter })
+        let verdict = loaded.limiter.admit(&client, cost, self.rates.start.elapsed());
+        Ok(Metered { exceeded: verdict.exceeded, client, payers: verdict.payers })
+    }
+
+    /// The same for a request that is neither refused nor delayed.
+    pub(crate) fn pay(
+        &self,
+        identify: impl FnOnce() -> Vec<Principal>,
+        cost: Cost,
+    ) -> Result<Metered, EngineError> {
+        let Some(mut loaded) = self.limiter()? else { return Ok(Metered::default()) };
+        let client = identify();
+        let payers = loaded.limiter.pay(&client, cost, self.rates.start.elapsed());
+        Ok(Metered { exceeded: None, client, payers })
+    }
+
+    /// Lets a request that `limit` has not admitted wait behind the others of its client, and then counts it. Returns who
+    /// pays for its reply.
+    pub(crate) async fn wait_for_turn(
+        &self,
+        limit: &RateLimit,
+        client: &[Principal],
+        cost: Cost,
+    ) -> Result<Option<Payer>, Status> {
+        let now = || self.rates.start.elapsed();
+        let at_front = async {
+            let wait = self.limiter()?.map(|mut loaded| loaded.limiter.wait(client, cost, now()));
+            // The timer would round a wait of zero up to a millisecond.
+            if let Some(wait) = wait.filter(|wait| !wait.is_zero()) {
+                sleep(wait.min(TURN_MAX)).await;
+            }
+            Ok(self.limiter()?.and_then(|mut loaded| loaded.limiter.overdraw(client, cost, now())))
+        };
+        // Reads and writes have separate rates, and a release must not wait behind new watchers.
+        let line = (&limit.principal, own_key(limit, client), cost.class, cost.kind);
+        self.rates.lines.pass(line, cost.bytes, at_front).await
+    }
+
+    /// What charges the replies of a request, if they count.
+    pub(crate) fn meter(&self, Metered { client, payers, .. }: Metered) -> Option<Meter> {
+        (!payers.is_empty()).then(|| Meter { rates: Arc::clone(&self.rates), client, payers })
     }
 
     /// Each rate limit, with the number of requests that have exceeded it at this member.

@@ -80,7 +80,7 @@ impl Request<'_> {
     }
 
     /// Whether the request asks for a change. The renewal of a lease does not count.
-    pub(super) fn is_change(&self) -> bool {
+    pub(crate) fn is_change(&self) -> bool {
         match self.path {
             kv::TXN | maintenance::ALARM => self.subject.writes,
             kv::PUT | kv::DELETE_RANGE | kv::COMPACT | lease::LEASE_GRANT | lease::LEASE_REVOKE => true,

@@ -21,6 +21,8 @@ pub(crate) struct Subject {
     pub(super) detail: String,
     /// Whether a transaction has a write, or a call for alarms changes one.
     pub(crate) writes: bool,
+    /// Whether the request also reads what is not listed here, or reads an earlier revision.
+    pub(super) reads_more: bool,
 }
 
 pub(super) struct Keys {
@@ -40,8 +42,14 @@ fn cut(bytes: &[u8]) -> Key {
 }
 
 impl Subject {
-    pub(crate) const NONE: Subject =
-        Subject { first: None, others: Vec::new(), unlisted: 0, detail: String::new(), writes: false };
+    pub(crate) const NONE: Subject = Subject {
+        first: None,
+        others: Vec::new(),
+        unlisted: 0,
+        detail: String::new(),
+        writes: false,
+        reads_more: false,
+    };
 
     pub(crate) fn keys(key: &[u8], range_end: &[u8]) -> Subject {
         Subject { first: Some(Keys { op: "", key: cut(key), range_end: cut(range_end) }), ..Subject::NONE }
@@ -55,10 +63,11 @@ impl Subject {
         self.first.is_some()
     }
 
-    /// The key of a request that is about no other.
+    /// The key of a request that is about no other, and about no earlier revision of it.
     pub(crate) fn only_key(&self) -> Option<&[u8]> {
         let keys = self.first.as_ref()?;
-        (keys.range_end.is_empty() && self.others.is_empty() && self.unlisted == 0).then_some(&keys.key)
+        let has_others = !self.others.is_empty() || self.unlisted > 0 || self.reads_more;
+        (keys.range_end.is_empty() && !has_others).then_some(&keys.key)
     }
 
     /// Whether the request is a transaction whose first write is a delete.
@@ -104,8 +113,21 @@ impl Described for proto::TxnRequest {
             subject.add_txn(self, lists_all);
             self.compare.iter().for_each(|it| subject.add("compare", &it.key, &it.range_end, lists_all));
         }
+        subject.reads_more = !is_about_one_key(self);
         subject
     }
+}
+
+/// Whether a transaction has one operation, and compares no key but the first of that operation.
+fn is_about_one_key(txn: &proto::TxnRequest) -> bool {
+    let mut requests = txn.success.iter().chain(&txn.failure).filter_map(|op| op.request.as_ref());
+    let key = match requests.next() {
+        Some(Request::Put(it)) => &it.key,
+        Some(Request::DeleteRange(it)) => &it.key,
+        Some(Request::Range(it)) if it.revision <= 0 => &it.key,
+        _ => return false,
+    };
+    requests.next().is_none() && txn.compare.iter().all(|it| it.key == *key && it.range_end.is_empty())
 }
 
 macro_rules! describe {
@@ -128,7 +150,7 @@ fn leader_key(leader: Option<&proto::LeaderKey>) -> Subject {
 }
 
 describe! {
-    proto::RangeRequest: |it| Subject::keys(&it.key, &it.range_end);
+    proto::RangeRequest: |it| Subject { reads_more: it.revision > 0, ..Subject::keys(&it.key, &it.range_end) };
     proto::PutRequest: |it| Subject::keys(&it.key, &[]);
     proto::DeleteRangeRequest: |it| Subject::keys(&it.key, &it.range_end);
     proto::CompactionRequest: |it| detail(&format!("revision {}", it.revision));

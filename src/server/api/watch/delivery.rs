@@ -17,6 +17,7 @@ use crate::server::api::errors;
 use crate::server::api::grpc::reply::Reply;
 use crate::server::api::grpc::sender::READ_TIMEOUT;
 use crate::server::api::grpc::stream::Writer;
+use crate::server::api::grpc::throttle::count_events;
 
 /// A stream returns credit in amounts of at least this size, so that small messages do not wake the hub.
 const CREDIT_STEP_BYTES: usize = CREDIT_BYTES / 4;
@@ -87,6 +88,10 @@ impl<'a> Delivery<'a> {
     async fn send(&mut self, batch: &mut Batch) -> Result<(), Status> {
         let writer = self.writer;
         let holds_view = batch.holds_view();
+        if let Some(excess) = count_events(&writer.trace)? {
+            // A stream that waits for its rate keeps as much from others as one whose client does not read.
+            self.unless_stalled(Box::pin(excess.wait_and_count(&writer.trace)), holds_view).await?;
+        }
         let mut encoded = Reply::with_capacity(batch.parts.len());
         for part in take(&mut batch.parts) {
             match part {

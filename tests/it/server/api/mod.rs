@@ -14,6 +14,7 @@ mod links;
 mod locks;
 mod maintenance;
 mod page;
+mod rates;
 mod reply_limits;
 mod request_limits;
 mod silent_members;

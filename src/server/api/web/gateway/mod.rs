@@ -50,6 +50,7 @@ impl Web {
             let route = self.gateway_route(request.method(), path);
             self.transcode(route, request).await.unwrap_or_else(|status| responses::error(&status))
         } else {
+            grpc::throttle::pay_for_page(&self.router.member, &request.body().share.remote);
             self.page(&request).await
         };
         response.headers_mut().extend(cors);

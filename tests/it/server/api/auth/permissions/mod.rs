@@ -6,18 +6,7 @@ mod under_way;
 
 use crate::kit::Member;
 use crate::kit::connection::Connection;
-
-/// The paths of all gRPC methods.
-fn methods() -> Vec<&'static str> {
-    let strings =
-        include_str!("../../../../../../src/server/proto/generated/method.rs").split('"').skip(1).step_by(2);
-    strings.filter(|path| !path.ends_with('/')).collect()
-}
-
-/// The end of a method's path, such as `KV/Put`.
-fn short(path: &str) -> &str {
-    path.rsplit('.').next().expect("a split has a part")
-}
+use crate::kit::grpc::{methods, short};
 
 /// A new connection whose calls carry this token. With an empty one they are anonymous.
 async fn connect(member: &Member, token: &str) -> Connection {
