@@ -25,6 +25,7 @@ mod footprints;
 mod freshness;
 mod handshakes;
 mod joins;
+mod logins;
 mod rates;
 mod routing;
 mod space;
@@ -71,6 +72,9 @@ pub static CHECKS: &[Check] = &[
     check("rate-precedence", 5_000, rates::precedence),
     check("rate-table", 6, rates::crowds),
     check("rate-classes", 6_045, rates::classes),
+    check("login-floods", 2_592, logins::floods),
+    check("login-tickets", 21_330, logins::tickets),
+    check("guesses", 6, logins::guesses),
     check("strangers", 345_240, handshakes::strangers),
     check("stranger-bugs", 12, handshakes::bugs),
     check("joins", 80_476, joins::applications),

@@ -7,6 +7,7 @@
 //! |---|---|
 //! | [`access`] | who may call a method, and which accounts decide that |
 //! | [`rates`] | whether a request is within the rate limit of its client |
+//! | [`logins`] | whose password is hashed next, and whether a client may guess again |
 //! | [`routing`] | which replica of a group gets a request, as whom, and whether it is sent again |
 //! | [`reads`] | whether a request is a read, and which view answers it |
 //! | [`freshness`] | whether a member may answer without asking its leader |
@@ -18,6 +19,7 @@ pub mod access;
 pub mod freshness;
 pub mod handshakes;
 pub mod joins;
+pub mod logins;
 pub mod quota;
 pub mod rates;
 pub mod reads;

@@ -5,7 +5,7 @@
 //! 1. The caller is identified from its token or certificate.
 //! 2. The call is refused if the member is corrupt, lacks a leader that the client requires, or does not serve the method.
 //! 3. [`Intake`] or [`Streams`] reads the request within the limits, and checks that the caller may use the method
-//!    and is within its [rate limit](super::grpc::throttle).
+//!    and is within its [rate limit](grpc::throttle).
 //! 4. The handler runs until the client's deadline, or until its [caller](super::member::caller) loses its rights.
 
 use std::pin::pin;
@@ -26,7 +26,7 @@ use super::cluster::ClusterService;
 use super::geo::GeoService;
 use super::grpc::retries::Retries;
 use super::grpc::stream::Streams;
-use super::grpc::{Intake, RequestBody};
+use super::grpc::{self, Intake, RequestBody};
 use super::health;
 use super::kv::KvService;
 use super::lease::LeaseService;
@@ -197,7 +197,8 @@ impl Router {
             method::geo::PREFIX => self.route_geo(method, request).await,
             method::takeover::PREFIX => Box::pin(self.route_takeover(method, request)).await,
             _ if AuthService::serves(method) => {
-                self.intake.unary(request, |message| self.auth.call(method, message)).await
+                let share = grpc::share(&request);
+                self.intake.unary(request, |message| self.auth.call(method, message, &share.remote)).await
             }
             _ => unknown_method(method),
         }

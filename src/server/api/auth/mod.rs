@@ -4,12 +4,14 @@
 //! |---|---|
 //! | this one | finds out who makes a call |
 //! | `service` | logins, and the calls for users and roles |
-//! | `passwords`, `tokens`, `jwt` | check passwords within limits; sign and verify tokens |
+//! | `passwords`, `turns` | check passwords within limits, and in a fair order |
+//! | `tokens`, `jwt` | sign and verify tokens |
 
 mod jwt;
 mod passwords;
 mod service;
 mod tokens;
+mod turns;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,54 +1,62 @@
 //! Hashes and checks passwords on a few blocking threads, and limits failed attempts.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
+use std::net::IpAddr;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use argon2::{Argon2, PasswordHasher, PasswordVerifier};
-use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
+use tokio::time::sleep;
 use tonic::Status;
 
+use super::turns::{Turn, Turns};
 use crate::core::auth::Secret;
+use crate::core::requests::logins::{Attempt, Client, Failures};
 use crate::server::api::errors;
 use crate::server::api::errors::auth::{too_many_attempts, wrong_password};
+use crate::server::api::grpc::Remote;
+use crate::server::api::member::lines::Lines;
 
-/// How many hashes are computed at once. Each takes 19 MiB.
-const HASHES_MAX: usize = 2;
+/// The pause between the logins of root that pass although their source guesses too fast.
+const EXTRA_ATTEMPT_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How many calls may wait for their turn. After a restart all clients log in at once, and a new Go client does not retry.
-const WAITING_MAX: usize = 1 << 14;
+/// The request that has a password.
+#[derive(Clone, Copy)]
+pub(super) struct Asker<'a> {
+    pub(super) remote: &'a Remote,
+    pub(super) request_bytes: u64,
+}
 
-/// After this many failures in a row, a user name gets one attempt per [`ATTEMPT_INTERVAL`].
-const FREE_FAILURES: u32 = 10;
-const ATTEMPT_INTERVAL: Duration = Duration::from_secs(1);
-
-/// How many wrong passwords are remembered for a name.
-const WRONG_MAX: usize = 8;
-
-/// The failed logins with one user name.
-#[derive(Default)]
-struct Failures {
-    in_a_row: u32,
-    last: Option<Instant>,
-    /// Digests of the latest wrong passwords. A client that repeats one learns nothing, so that does not count as an attempt.
-    wrong: VecDeque<u64>,
+/// What a password is checked against.
+#[derive(Clone, Default)]
+pub(super) struct Account {
+    pub(super) password: Option<Secret>,
+    /// Whether the user has the role `root`.
+    pub(super) is_root: bool,
 }
 
 pub(in crate::server::api) struct Passwords {
-    running: Arc<Semaphore>,
-    waiting: Semaphore,
+    turns: Turns,
+    extra_attempts: Lines,
     digests: RandomState,
-    /// By a 16-bit digest of the user name. Unknown names count too, so that the limit does not reveal which users exist.
+    start: Instant,
+    /// By a 16-bit digest of the user name and the source. Unknown names count too, so that the limit does not reveal which
+    /// users exist.
     failures: Arc<Mutex<HashMap<u16, Failures>>>,
 }
 
 impl Default for Passwords {
     fn default() -> Passwords {
-        let running = Arc::new(Semaphore::new(HASHES_MAX));
-        let waiting = Semaphore::new(WAITING_MAX);
-        Passwords { running, waiting, digests: RandomState::new(), failures: Arc::default() }
+        Passwords {
+            turns: Turns::default(),
+            extra_attempts: Lines::default(),
+            digests: RandomState::new(),
+            start: Instant::now(),
+            failures: Arc::default(),
+        }
     }
 }
 
@@ -79,84 +87,95 @@ fn matches(password: &str, stored: Option<&Secret>) -> bool {
     Argon2::default().verify_password(password.as_bytes(), stored).is_ok()
 }
 
+/// The network of an address. One host can choose any IPv6 address with its first 64 bits.
+fn network(address: IpAddr) -> IpAddr {
+    match address.to_canonical() {
+        IpAddr::V6(address) => IpAddr::V6((address.to_bits() >> 64 << 64).into()),
+        address => address,
+    }
+}
+
+/// Does the work of a turn on another thread. The turn lasts until then, even if its call is cancelled.
+async fn run<T: Send + 'static>(
+    turn: Turn,
+    work: impl FnOnce() -> Result<T, Status> + Send + 'static,
+) -> Result<T, Status> {
+    let working = spawn_blocking(move || {
+        let _turn = turn;
+        work()
+    });
+    working.await.map_err(|_| errors::stopped())?
+}
+
 impl Passwords {
-    pub(super) async fn hash(&self, password: String) -> Result<Secret, Status> {
-        self.run(move || hash(&password)).await
+    fn client(&self, remote: &Remote, user: Option<&str>, is_root: bool) -> Client {
+        let network = remote.address.map(|address| network(address.ip()));
+        Client {
+            is_root,
+            source: self.digests.hash_one((network, &remote.certificate)),
+            user: self.digests.hash_one(user),
+            // Each call keeps its connection's value alive, so no other connection has that address meanwhile.
+            connection: std::ptr::from_ref(remote).addr() as u64,
+        }
+    }
+
+    /// Hashes a new password. While authentication is on, only root's calls get here.
+    pub(super) async fn hash(&self, asker: Asker<'_>, password: String) -> Result<Secret, Status> {
+        let turn = self.turns.take(self.client(asker.remote, None, true), asker.request_bytes).await?;
+        run(turn, move || hash(&password)).await
     }
 
     /// Checks a password against the user's hash. A cancelled call counts as an attempt too.
     pub(super) async fn check(
         &self,
+        asker: Asker<'_>,
         user: &str,
         password: String,
-        stored: Option<Secret>,
+        account: Account,
     ) -> Result<(), Status> {
-        let name = self.digests.hash_one(user) as u16;
-        let failures = Arc::clone(&self.failures);
+        let client = self.client(asker.remote, Some(user), account.is_root);
+        let slot = self.digests.hash_one((client.user, client.source)) as u16;
         // A wrong password may be right after the next change, so the digest includes the stored hash.
-        let guess = self.digests.hash_one((user, &password, &stored));
-        self.run(move || {
-            let failures = || failures.lock().expect("no holder panics");
-            failures().entry(name).or_default().count_attempt(guess, Instant::now())?;
-            if !matches(&password, stored.as_ref()) {
-                failures().entry(name).or_default().remember(guess);
-                return Err(wrong_password());
+        let guess = self.digests.hash_one((user, &password, &account.password));
+        let has_tried_root = &asker.remote.has_tried_root;
+        let has_extra_attempt = account.is_root && !has_tried_root.swap(true, Ordering::Relaxed);
+
+        let mut turn = self.turns.take(client, asker.request_bytes).await?;
+        let attempt = {
+            let mut failures = self.failures.lock().expect("no holder panics");
+            failures.entry(slot).or_default().attempt(guess, self.start.elapsed())
+        };
+        match attempt {
+            Attempt::Counted => {}
+            Attempt::Repeated => return Err(wrong_password()),
+            // Behind a proxy, root has the source of the client that guesses. So each connection keeps one attempt.
+            Attempt::TooSoon if has_extra_attempt => {
+                drop(turn);
+                let pause = async {
+                    sleep(EXTRA_ATTEMPT_INTERVAL).await;
+                    Ok(())
+                };
+                self.extra_attempts.pass(slot, asker.request_bytes, pause).await?;
+                turn = self.turns.take(client, asker.request_bytes).await?;
             }
-            failures().entry(name).or_default().in_a_row = 0;
-            Ok(())
-        })
-        .await
-    }
+            Attempt::TooSoon => return Err(too_many_attempts()),
+        }
 
-    async fn run<T: Send + 'static>(
-        &self,
-        work: impl FnOnce() -> Result<T, Status> + Send + 'static,
-    ) -> Result<T, Status> {
-        let _place = self.waiting.try_acquire().map_err(|_| errors::too_many())?;
-        let turn = Arc::clone(&self.running).acquire_owned().await;
-        let working = spawn_blocking(move || {
-            let _turn = turn;
-            work()
+        let failures = Arc::clone(&self.failures);
+        let is_right = run(turn, move || {
+            let is_right = matches(&password, account.password.as_ref());
+            // An extra attempt does not end the limit: the client that guesses would get its free failures again.
+            if attempt == Attempt::Counted || !is_right {
+                failures.lock().expect("no holder panics").entry(slot).or_default().note(guess, is_right);
+            }
+            Ok(is_right)
         });
-        working.await.map_err(|_| errors::stopped())?
-    }
-}
-
-impl Failures {
-    /// Counts an attempt as failed until it has succeeded, or refuses it.
-    fn count_attempt(&mut self, guess: u64, now: Instant) -> Result<(), Status> {
-        if self.wrong.contains(&guess) {
+        if !is_right.await? {
             return Err(wrong_password());
         }
-        let has_free_failures = self.in_a_row < FREE_FAILURES;
-        let is_too_soon = self.last.is_some_and(|last| now < last + ATTEMPT_INTERVAL);
-        if !has_free_failures && is_too_soon {
-            return Err(too_many_attempts());
+        if account.is_root {
+            has_tried_root.store(false, Ordering::Relaxed);
         }
-        self.in_a_row = self.in_a_row.saturating_add(1);
-        self.last = Some(now);
         Ok(())
-    }
-
-    fn remember(&mut self, wrong: u64) {
-        self.wrong.truncate(WRONG_MAX - 1);
-        self.wrong.push_front(wrong);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_name_gets_one_attempt_per_interval_after_its_free_failures() {
-        let mut failures = Failures::default();
-        let now = Instant::now();
-        let mut admitted = |at| (0..99).filter(|guess| failures.count_attempt(*guess, at).is_ok()).count();
-        assert_eq!([admitted(now), admitted(now + ATTEMPT_INTERVAL)], [10, 1]);
-        assert_eq!(
-            failures.count_attempt(0, now).map_err(|error| error.code()),
-            Err(tonic::Code::Unavailable)
-        );
     }
 }

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use tokio::task::spawn_blocking;
 use tonic::{Code, Status};
 
-use super::passwords::random_bytes;
+use super::passwords::{Account, Asker, random_bytes};
 use super::{AuthService, now};
 use crate::core::auth::{
-    Access, Accounts, AuthError, Caller, Change, Command, Need, Permission, Secret, Summary, User,
+    Access, Accounts, AuthError, Caller, Change, Command, Need, Permission, ROOT, Secret, Summary, User,
 };
 use crate::core::kv::{Revision, View};
 use crate::core::machine::Outcome;
@@ -16,6 +16,7 @@ use crate::server::api::errors;
 use crate::server::api::errors::auth::{
     hashed_password, no_permission_given, not_copied, unconfirmed_password, verify_only,
 };
+use crate::server::api::grpc::Remote;
 use crate::server::api::grpc::repeated::Bounded;
 use crate::server::api::member::caller;
 use crate::server::api::observe::{Described, Subject};
@@ -24,7 +25,7 @@ use crate::server::proto::{self, ResponseHeader, method};
 /// What a login depends on, from one view.
 struct LoginState {
     summary: Summary,
-    password: Option<Secret>,
+    account: Account,
     revision: Revision,
 }
 
@@ -132,13 +133,19 @@ impl AuthService {
         path == method::auth::AUTHENTICATE || READS.contains(&path) || CHANGES.contains(&path)
     }
 
-    pub(crate) async fn call(&self, method: &str, request: Encoded) -> Result<Encoded, Status> {
+    pub(crate) async fn call(
+        &self,
+        method: &str,
+        request: Encoded,
+        remote: &Remote,
+    ) -> Result<Encoded, Status> {
+        let asker = Asker { remote, request_bytes: request.0.len() as u64 };
         match method {
-            method::auth::AUTHENTICATE => Ok(Encoded::of(&self.authenticate(request.parse()?).await?)),
+            method::auth::AUTHENTICATE => Ok(Encoded::of(&self.authenticate(request.parse()?, asker).await?)),
             _ if READS.contains(&method) => self.read_accounts(method, &request).await,
             _ => {
                 self.member.require_history("authentication").await?;
-                let change = self.change_of(method, &request).await?;
+                let change = self.change_of(method, &request, asker).await?;
                 let header = self.change_accounts(change).await?;
                 // The responses to all changes have only a header.
                 Ok(Encoded::of(&proto::AuthEnableResponse { header: Some(header) }))
@@ -151,13 +158,16 @@ impl AuthService {
     async fn authenticate(
         &self,
         request: proto::AuthenticateRequest,
+        asker: Asker<'_>,
     ) -> Result<proto::AuthenticateResponse, Status> {
         let mut is_current = self.member.catch_up().await;
         let LoginState { summary, revision, .. } = loop {
             self.create_token_key().await?;
             let before = self.login_state(&request.name).await?;
-            let checked =
-                self.passwords.check(&request.name, request.password.clone(), before.password.clone()).await;
+            let checked = self
+                .passwords
+                .check(asker, &request.name, request.password.clone(), before.account.clone())
+                .await;
             // A member that lags may lack the latest password, so it refuses one only after it has caught up.
             let is_refused = checked.as_ref().is_err_and(|error| error.code() == Code::InvalidArgument);
             if is_refused && !is_current {
@@ -168,7 +178,7 @@ impl AuthService {
             // which ends its client's watches. So a check counts only if the password is still the same.
             let after = self.login_state(&request.name).await?;
             let has_token_key = !after.summary.token_key.bytes.is_empty();
-            if after.password == before.password && has_token_key {
+            if after.account.password == before.account.password && has_token_key {
                 checked?;
                 break after;
             }
@@ -186,8 +196,11 @@ impl AuthService {
         if !summary.is_enabled {
             return Err(errors::auth_not_enabled());
         }
-        let password = User::get(&view, user)?.and_then(|user| user.password);
-        Ok(LoginState { summary, password, revision: view.position().revision })
+        let account = User::get(&view, user)?.map_or_else(Account::default, |user| Account {
+            is_root: user.roles.contains(ROOT),
+            password: user.password,
+        });
+        Ok(LoginState { summary, account, revision: view.position().revision })
     }
 
     /// Creates the key that signs tokens, if it is needed and missing.
@@ -240,7 +253,7 @@ impl AuthService {
         })
     }
 
-    async fn change_of(&self, method: &str, request: &Encoded) -> Result<Change, Status> {
+    async fn change_of(&self, method: &str, request: &Encoded, asker: Asker<'_>) -> Result<Change, Status> {
         Ok(match method {
             method::auth::AUTH_ENABLE => Change::Enable,
             method::auth::AUTH_DISABLE => Change::Disable,
@@ -249,7 +262,7 @@ impl AuthService {
                     request.parse()?;
                 let password = match options {
                     Some(options) if options.no_password => None,
-                    _ => Some(self.new_password(password, &hashed_password).await?),
+                    _ => Some(self.new_password(password, &hashed_password, asker).await?),
                 };
                 Change::AddUser { name, password }
             }
@@ -263,7 +276,7 @@ impl AuthService {
                 let password = if password.is_empty() && hashed_password.is_empty() {
                     Secret::default()
                 } else {
-                    self.new_password(password, &hashed_password).await?
+                    self.new_password(password, &hashed_password, asker).await?
                 };
                 Change::SetPassword { name, password }
             }
@@ -294,11 +307,11 @@ impl AuthService {
         })
     }
 
-    async fn new_password(&self, password: String, hashed: &str) -> Result<Secret, Status> {
+    async fn new_password(&self, password: String, hashed: &str, asker: Asker<'_>) -> Result<Secret, Status> {
         if password.is_empty() && !hashed.is_empty() {
             return Err(hashed_password());
         }
-        self.passwords.hash(password).await
+        self.passwords.hash(asker, password).await
     }
 
     async fn change_accounts(&self, change: Change) -> Result<ResponseHeader, Status> {

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::task::{Context, Poll};
 
 use http_body_util::Either;
@@ -24,13 +25,15 @@ pub(crate) struct Remote {
     pub(crate) certificate: Option<Arc<str>>,
     /// The user of that name.
     pub(crate) caller: Option<Arc<Caller>>,
+    /// Whether it has tried to log in as a user with the role `root`, and has not succeeded since.
+    pub(crate) has_tried_root: AtomicBool,
 }
 
 impl Remote {
     pub(crate) fn new(address: Option<SocketAddr>, uses_tls: bool, name: Option<ClientName>) -> Remote {
         let certificate = name.map(|ClientName(name)| name);
         let caller = certificate.as_ref().map(|name| Arc::new(Caller::Certificate(name.to_string())));
-        Remote { address, uses_tls, certificate, caller }
+        Remote { address, uses_tls, certificate, caller, has_tried_root: AtomicBool::new(false) }
     }
 }
 

@@ -1,5 +1,6 @@
 //! Tests of authentication and permissions.
 
 mod clusters;
+mod floods;
 mod jwt;
 mod permissions;
