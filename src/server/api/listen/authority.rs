@@ -1,11 +1,11 @@
 //! Replaces the `:authority` header of incoming HTTP/2 requests with a valid one.
 //!
-//! etcd clients up to 3.4 send the endpoint as typed, such as `http://10.0.0.1:2379`, and the HTTP library
-//! rejects that. dkv never reads the authority, so this module overwrites it in place with filler of the same
-//! length. It follows frames (RFC 9113 §4.1, §6.2, §6.10) and header fields (RFC 7541 §5, §6.1 to §6.3), and
-//! leaves validation to the library.
+//! etcd clients up to 3.4 send the endpoint as typed, such as `http://10.0.0.1:2379`. gRPC's C library sends a list of
+//! members, or the path of a Unix socket. The HTTP library rejects all these. gRPC needs no authority, so this module
+//! overwrites it in place with filler of the same length. It follows frames (RFC 9113 §4.1, §6.2, §6.10) and header
+//! fields (RFC 7541 §5, §6.1 to §6.3), and leaves validation to the library.
 //!
-//! Left out: an `:authority` with a literal name. Clients use its index in the static table.
+//! Left out: a name from the dynamic table with a new value. Encoders take a name from the static table, or spell it.
 
 use std::io;
 use std::pin::Pin;
@@ -29,6 +29,10 @@ const PRIORITY_BYTES: usize = 5;
 
 /// The number of `:authority` in the static table (RFC 7541 appendix A).
 const AUTHORITY: u8 = 1;
+
+/// That name as a text, plain and in Huffman's code (RFC 7541 appendix B).
+const PLAIN_NAME: &[u8] = b":authority";
+const CODED_NAME: &[u8] = &[0xb8, 0x3b, 0x53, 0x39, 0xec, 0x32, 0x7d, 0x7f];
 
 /// A connection on which every authority is legal.
 #[derive(Debug)]
@@ -218,6 +222,8 @@ struct Field {
     /// So many texts of this field are still to come.
     texts: u8,
     is_authority: bool,
+    /// The bytes that must still follow if the name that is being spelled is `:authority`.
+    name_rest: Option<&'static [u8]>,
 }
 
 impl Field {
@@ -244,6 +250,10 @@ impl Field {
             Part::Number => self.next(),
             Part::Length => {
                 let length = usize::from(*byte & 0x7f);
+                // The name is the only text that another follows.
+                let is_name = self.texts == 1;
+                let name = if *byte & 0x80 == 0 { PLAIN_NAME } else { CODED_NAME };
+                self.name_rest = (is_name && length == name.len()).then_some(name);
                 if self.is_authority {
                     // The text is not compressed any more.
                     *byte &= 0x7f;
@@ -265,6 +275,8 @@ impl Field {
                 if self.is_authority {
                     bytes[..taken].fill(b'x');
                 }
+                self.name_rest = self.name_rest.and_then(|rest| rest.strip_prefix(&bytes[..taken]));
+                self.is_authority |= self.name_rest.is_some_and(<[u8]>::is_empty);
                 self.text(left - taken)
             }
         };
@@ -300,9 +312,9 @@ mod tests {
 
     /// What a client sends, with an authority of these bytes: a request, another one with everything that a frame may
     /// have, and one in two frames.
-    fn sent(authority: &[u8]) -> Vec<u8> {
+    fn sent(name: &[u8], authority: &[u8]) -> Vec<u8> {
         let plain =
-            [&[0x83, 0x41][..], authority, &[0x40, 1, b'a', 2, b'b', b'c', 0x3f, 0xe1, 0x1f, 0x86]].concat();
+            [&[0x83][..], name, authority, &[0x40, 1, b'a', 2, b'b', b'c', 0x3f, 0xe1, 0x1f, 0x86]].concat();
         let priority = [1, 0x41, 0x41, 0x41, 0x41];
         let full = [&[3][..], &priority, &plain, &[0x41, 1, 0]].concat();
         let (first, second) = plain.split_at(4);
@@ -322,12 +334,19 @@ mod tests {
     #[test]
     fn an_authority_becomes_legal_and_nothing_else_changes() {
         // One that is compressed, one that is not.
-        for written in [&[0x83, 0x9d, 0x29, 0xff][..], b"\x03h:/"] {
-            for piece_bytes in [1, 2, 7, 1000] {
-                let mut bytes = sent(written);
-                let mut authorities = Authorities::default();
-                bytes.chunks_mut(piece_bytes).for_each(|piece| authorities.replace(piece));
-                assert_eq!(bytes, sent(b"\x03xxx"), "in pieces of {piece_bytes}");
+        let values = [&[0x83, 0x9d, 0x29, 0xff][..], b"\x03h:/"];
+        let coded = [&[0x10, 0x88][..], CODED_NAME].concat();
+        let authorities = [&[0x41][..], &[0x01], b"\x40\x0a:authority", b"\x00\x0a:authority", &coded];
+        let others = [&[0x42][..], b"\x40\x0a:authoritz", b"\x40\x09:authorit", b"\x40\x8a:authority"];
+        for name in authorities.into_iter().chain(others) {
+            for (value, piece_bytes) in
+                values.into_iter().flat_map(|it| [1, 2, 7, 1000].map(|size| (it, size)))
+            {
+                let mut bytes = sent(name, value);
+                let mut follower = Authorities::default();
+                bytes.chunks_mut(piece_bytes).for_each(|piece| follower.replace(piece));
+                let expected = if authorities.contains(&name) { b"\x03xxx" } else { value };
+                assert_eq!(bytes, sent(name, expected), "{name:x?} in pieces of {piece_bytes}");
             }
         }
         let mut long = [&[0x7f, 3][..], &[b'/'; 130]].concat();
