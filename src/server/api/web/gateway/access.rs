@@ -31,12 +31,16 @@ impl Access {
         Access { is_gateway_disabled: options.is_gateway_disabled, origins: options.cors.clone(), hosts }
     }
 
-    /// The response to a refused request or a CORS preflight. `None` lets the request through.
+    /// The response to a refused request or to `OPTIONS`. `None` lets the request through.
     pub(super) fn intercept(&self, request: &Request<RequestBody>) -> Option<Response<Body>> {
         if !self.allows_host(request) {
             let reason =
                 "the host name of the request is not allowed: add it to --host-whitelist, or use TLS\n";
             return Some(text(StatusCode::MISDIRECTED_REQUEST, TEXT, reason));
+        }
+        // This is HAProxy's default check. As in etcd, it succeeds on every path, whatever the member's health is.
+        if request.method() == Method::OPTIONS && !request.headers().contains_key(ORIGIN) {
+            return Some(Response::default());
         }
         let origin = request.headers().get(ORIGIN)?;
         match *request.method() {
