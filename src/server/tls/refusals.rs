@@ -54,15 +54,23 @@ impl Limiter {
 
 /// Logs a refused connection, unless one with the same remedy was logged recently.
 pub(crate) fn log(ends: Option<Ends>, cause: &dyn std::fmt::Display, remedy: &'static str) {
+    if ends.is_some()
+        && let Some((remote, more)) = admit_line(ends, remedy)
+    {
+        tracing::warn!("rejected connection from {remote}: {cause}. {remedy}{more}");
+    }
+}
+
+/// Returns `None` if a line with this remedy was logged recently. Otherwise it returns the words for the other end, and
+/// those for the lines that were left out.
+pub(crate) fn admit_line(ends: Option<Ends>, remedy: &'static str) -> Option<(String, String)> {
     static LIMITER: Mutex<Limiter> = Mutex::new(Limiter(BTreeMap::new()));
-    let Some(Ends { remote, port }) = ends else { return };
-    let admitted = LIMITER.lock().expect("the lock is not poisoned").admit(port, remedy, Instant::now());
-    let more = match admitted {
-        None => return,
-        Some(0) => String::new(),
-        Some(skipped) => format!(" ({skipped} more since the last such line)"),
-    };
-    tracing::warn!("rejected connection from {remote} on port {port}: {cause}. {remedy}{more}");
+    let port = ends.map_or(0, |ends| ends.port);
+    let skipped = LIMITER.lock().expect("the lock is not poisoned").admit(port, remedy, Instant::now())?;
+    let remote = ends.map_or("a local client".to_owned(), |ends| format!("{} on port {port}", ends.remote));
+    let more =
+        if skipped == 0 { String::new() } else { format!(" ({skipped} more since the last such line)") };
+    Some((remote, more))
 }
 
 /// Logs a connection that uses plain text on a TLS port.

@@ -11,16 +11,28 @@ pub(crate) fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8>
     [&length[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
 }
 
+/// A frame that has arrived.
+pub(crate) struct Frame {
+    pub(crate) kind: u8,
+    pub(crate) stream: u32,
+    pub(crate) payload: Vec<u8>,
+}
+
+pub(crate) fn read_frame(connection: &mut TcpStream) -> std::io::Result<Frame> {
+    let mut header = [0; 9];
+    connection.read_exact(&mut header)?;
+    let [l0, l1, l2, kind, _flags, stream @ ..] = header;
+    let mut payload = vec![0; u32::from_be_bytes([0, l0, l1, l2]) as usize];
+    connection.read_exact(&mut payload)?;
+    Ok(Frame { kind, stream: u32::from_be_bytes(stream), payload })
+}
+
 /// Reads frames until one of `kind` arrives, and returns its stream and its payload.
 pub(crate) fn await_frame(connection: &mut TcpStream, kind: u8) -> std::io::Result<(u32, Vec<u8>)> {
     loop {
-        let mut header = [0; 9];
-        connection.read_exact(&mut header)?;
-        let [l0, l1, l2, found, _flags, stream @ ..] = header;
-        let mut payload = vec![0; u32::from_be_bytes([0, l0, l1, l2]) as usize];
-        connection.read_exact(&mut payload)?;
-        if found == kind {
-            return Ok((u32::from_be_bytes(stream), payload));
+        let frame = read_frame(connection)?;
+        if frame.kind == kind {
+            return Ok((frame.stream, frame.payload));
         }
     }
 }

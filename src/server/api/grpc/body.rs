@@ -6,12 +6,12 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::task::{Context, Poll};
 
-use http_body_util::Either;
 use http_body_util::combinators::BoxBody;
 use hyper::body::{Body, Bytes, Frame, Incoming};
 use tonic::Status;
 
 use super::budget::Share;
+use super::inbound::Inbound;
 use crate::core::auth::Caller;
 use crate::server::tls::ClientName;
 
@@ -38,7 +38,11 @@ impl Remote {
 }
 
 /// The bytes of a request: from a connection, or from the JSON gateway.
-type Frames = Either<Incoming, BoxBody<Bytes, Status>>;
+enum Frames {
+    Http1(Incoming),
+    Http2(Inbound),
+    Transcoded(BoxBody<Bytes, Status>),
+}
 
 /// The body of a request. It carries the connection's share, because an extension would cost three allocations.
 pub(crate) struct RequestBody {
@@ -47,23 +51,31 @@ pub(crate) struct RequestBody {
 }
 
 impl RequestBody {
-    pub(crate) fn received(share: Arc<Share>, frames: Incoming) -> RequestBody {
-        RequestBody { share, frames: Either::Left(frames) }
+    pub(crate) fn of_http1(share: Arc<Share>, frames: Incoming) -> RequestBody {
+        RequestBody { share, frames: Frames::Http1(frames) }
+    }
+
+    pub(crate) fn of_http2(share: Arc<Share>, frames: Inbound) -> RequestBody {
+        RequestBody { share, frames: Frames::Http2(frames) }
     }
 
     pub(crate) fn transcoded(share: Arc<Share>, frames: BoxBody<Bytes, Status>) -> RequestBody {
-        RequestBody { share, frames: Either::Right(frames) }
+        RequestBody { share, frames: Frames::Transcoded(frames) }
     }
 }
 
 impl Body for RequestBody {
     type Data = Bytes;
-    type Error = <Frames as Body>::Error;
+    type Error = Box<dyn std::error::Error + Send + Sync>;
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
-        Pin::new(&mut self.frames).poll_frame(context)
+        match &mut self.frames {
+            Frames::Http1(frames) => Pin::new(frames).poll_frame(context).map_err(Into::into),
+            Frames::Http2(frames) => Pin::new(frames).poll_frame(context).map_err(Into::into),
+            Frames::Transcoded(frames) => Pin::new(frames).poll_frame(context).map_err(Into::into),
+        }
     }
 }

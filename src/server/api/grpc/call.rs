@@ -1,6 +1,6 @@
 //! One gRPC call: its deadline and its outcome.
 //!
-//! hyper drops the future of a call that its client cancels. So a call reports its outcome when it is dropped.
+//! The connection drops the future of a call that its client cancels. So a call reports its outcome when it is dropped.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 use tonic::Code;
 
 use super::client_version::ClientVersion;
-use crate::server::api::observe::Observers;
+use crate::server::api::observe::{Closures, Observers};
 use crate::server::node::metrics::{Counter, Histogram};
 use crate::server::proto::method;
 
@@ -139,6 +139,7 @@ pub(crate) struct Calls {
     others: Mutex<BTreeMap<String, Arc<Method>>>,
     pub(crate) received_bytes: Counter,
     pub(crate) sent_bytes: Counter,
+    pub(crate) closures: Closures,
     /// When the server started.
     pub(crate) start: SystemTime,
     pub(crate) observers: Arc<Observers>,
@@ -157,6 +158,7 @@ impl Calls {
             others: Mutex::default(),
             received_bytes: Counter::default(),
             sent_bytes: Counter::default(),
+            closures: Closures::default(),
             start: SystemTime::now(),
             observers,
         }

@@ -3,14 +3,14 @@
 //! Requests are limited in size, in the time they take to arrive, and in the memory they hold together until they are
 //! answered. [`budget`](crate::server::api::grpc::budget) limits the replies, and [`sender`](crate::server::api::grpc::sender) sends them.
 //! Long-lived calls are in [`stream`](crate::server::api::grpc::stream).
-//!
-//! Left out: compressed messages, which etcd's clients do not send.
 
 mod body;
 pub(crate) mod budget;
 pub(crate) mod call;
 pub(crate) mod client_version;
 pub(crate) mod counters;
+mod gzip;
+pub(crate) mod inbound;
 pub(crate) mod repeated;
 pub(crate) mod reply;
 pub(crate) mod retries;
@@ -180,7 +180,7 @@ impl Intake {
     pub(crate) async fn read_in_time<I: Bounded>(
         &self,
         body: RequestBody,
-        share: &Share,
+        share: &Arc<Share>,
         trace: &Trace,
     ) -> Result<(I, Held), Status> {
         let read = timeout(REQUEST_TIMEOUT, self.read(body, share, trace))
@@ -200,11 +200,11 @@ impl Intake {
         authorized.map(|()| decoded)
     }
 
-    /// The bytes of a request, and their part of the memory for requests.
+    /// The decompressed bytes of a request, and their part of the memory for requests.
     async fn read(
         &self,
         mut body: RequestBody,
-        share: &Share,
+        share: &Arc<Share>,
         trace: &Trace,
     ) -> Result<(Vec<u8>, Held), Status> {
         let mut bytes = Vec::new();
@@ -223,8 +223,12 @@ impl Intake {
                 return Err(errors::too_large());
             }
         }
+        let mut held = held.ok_or_else(no_message)?;
+        if gzip::is_compressed(&bytes) {
+            (bytes, held) = Box::pin(gzip::decompress(bytes, held, share, self.request_bytes_max())).await?;
+        }
         trace.count_received(bytes.len());
-        Ok((bytes, held.ok_or_else(no_message)?))
+        Ok((bytes, held))
     }
 }
 
@@ -285,17 +289,19 @@ pub(crate) fn refused(call: Call, status: Status) -> Response<Body> {
     status.into_http()
 }
 
-/// Decodes a message that has its prefix.
-pub(crate) fn message<I: Bounded>(mut bytes: Bytes) -> Result<I, Status> {
-    let prefix: [u8; PREFIX_BYTES] = *bytes.first_chunk().ok_or_else(no_message)?;
-    let [is_compressed, ..] = prefix;
-    if is_compressed != 0 {
-        return Err(Status::unimplemented("messages must not be compressed"));
-    }
-    bytes.advance(PREFIX_BYTES);
-    if message_length(prefix) != bytes.len() {
+/// Checks the length in the prefix of a message, and returns the rest.
+fn without_prefix(message: &[u8]) -> Result<&[u8], Status> {
+    let (prefix, rest) = message.split_first_chunk().ok_or_else(no_message)?;
+    if message_length(*prefix) != rest.len() {
         return Err(errors::malformed("the message length does not match its prefix"));
     }
+    Ok(rest)
+}
+
+/// Decodes a message that has its prefix, and is not compressed.
+pub(crate) fn message<I: Bounded>(mut bytes: Bytes) -> Result<I, Status> {
+    without_prefix(&bytes)?;
+    bytes.advance(PREFIX_BYTES);
     I::decode_bounded(bytes)
 }
 

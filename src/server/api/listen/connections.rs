@@ -1,7 +1,7 @@
 //! Accepts client connections, and serves HTTP on them.
 //!
-//! Connections that never send a request or stop answering pings are closed. A TLS port answers plain-text clients only
-//! with an error in their own protocol.
+//! A connection that ends at a limit is counted and logged. A TLS port answers plain-text clients only with an error in
+//! their own protocol.
 
 use std::future::ready;
 use std::io;
@@ -10,44 +10,36 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::StatusCode;
-use hyper::body::Incoming;
-use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use hyper_util::server::conn::auto;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::net::TcpListener;
+use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tonic::Status;
 use tonic::body::Body;
 
-use super::authority::Legal;
 use super::cork::Corked;
 use super::sockets::{Listener, Socket};
 use super::workers::{Job, Workers};
-use super::{Answer, Api, Service};
+use super::{Answer, Api, BEGINNING_TIMEOUT, Service, http1, http2};
 use crate::server::api::grpc::budget::Share;
 use crate::server::api::grpc::{Remote, RequestBody, is_grpc};
-use crate::server::api::limits::RequestLimits;
+use crate::server::api::observe::Closure;
 use crate::server::api::web::response::{TEXT, text};
 use crate::server::tls::refusals::{self, Ends};
 use crate::server::tls::{self, ClientName, Credentials, Stream};
 
-/// The flow-control windows of one request and of a connection.
-const REQUEST_WINDOW_BYTES: u32 = 1 << 20;
-const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
+/// How HTTP/2's preface begins. It is no method of HTTP/1.
+const HTTP2_START: &[u8] = b"PRI ";
 
-/// How many calls a client may cancel before the server has started them. Past that, the connection is closed as a
-/// rapid-reset attack. The limit is above that of concurrent calls, because cancelled calls pile up while a member is paused.
-const EARLY_CANCELLATIONS_MAX: usize = 10_000;
+/// How long an HTTP/1 connection may wait for its next request. A proxy does not repeat a POST that meets the end of a
+/// connection, so this is longer than most proxies keep theirs.
+const IDLE_TIMEOUT: Duration = Duration::from_mins(15);
 
-/// How long the beginning of a connection, or the header of a request in HTTP/1, may take.
-const BEGINNING_TIMEOUT: Duration = Duration::from_secs(10);
+/// The same at a metrics port, which has few connections and serves only requests that clients repeat.
+const METRICS_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a stopping member waits for a client to read the end of its streams.
 const STREAM_END_TIMEOUT: Duration = Duration::from_millis(500);
-
-/// The limit on the headers of a request in HTTP/1.
-const HTTP1_BYTES_MAX: usize = 16 << 10;
 
 /// The settings of a listening port.
 #[derive(Clone, Default)]
@@ -72,28 +64,6 @@ pub async fn serve(listener: TcpListener, port: Port, api: Arc<Api>) {
     serve_on(Listener::Tcp(listener), port.credentials, service, api, None).await;
 }
 
-pub(crate) fn http_server(limits: RequestLimits) -> auto::Builder<TokioExecutor> {
-    let pings = !limits.keepalive_interval.is_zero() && !limits.keepalive_timeout.is_zero();
-    let mut server = auto::Builder::new(TokioExecutor::new());
-    server
-        .http1()
-        .timer(TokioTimer::new())
-        .header_read_timeout(BEGINNING_TIMEOUT)
-        .max_buf_size(HTTP1_BYTES_MAX);
-    server
-        .http2()
-        // `dkv doctor` compares clocks by this header.
-        .auto_date_header(true)
-        .timer(TokioTimer::new())
-        .keep_alive_interval(pings.then_some(limits.keepalive_interval))
-        .keep_alive_timeout(limits.keepalive_timeout)
-        .max_concurrent_streams(limits.calls)
-        .max_pending_accept_reset_streams(EARLY_CANCELLATIONS_MAX)
-        .initial_stream_window_size(REQUEST_WINDOW_BYTES)
-        .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
-    server
-}
-
 /// As [`serve`], for any kind of socket and service. With `workers`, this task only accepts.
 pub(crate) async fn serve_on(
     mut listener: Listener,
@@ -113,30 +83,45 @@ pub(crate) async fn serve_on(
     spawn(Box::pin(async move { takeover.start_tasks() }));
     let router = Arc::clone(&api.router);
     spawn(Box::pin(async move { router.limits.start_logging() }));
-    let server = Arc::new(http_server(api.router.intake.limits));
     let mut closing = api.router.member.closing.subscribe();
     loop {
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
             _ = closing.wait_for(|closes| *closes) => return,
         };
-        let Ok((socket, ends)) = accepted else {
-            // The system is out of descriptors or memory, which may pass.
-            tokio::time::sleep(Duration::from_millis(20)).await;
-            continue;
+        let (socket, ends) = match accepted {
+            Ok(accepted) => accepted,
+            Err(error) => {
+                // The system is out of descriptors or memory, which may pass.
+                log_failed_accept(&error);
+                tokio::time::sleep(Duration::from_millis(20)).await;
+                continue;
+            }
         };
         // A client that is turned away asks another member.
         let Some(permit) = api.connections.admit(&api.router, service, ends) else { continue };
-        let server = Arc::clone(&server);
         let api = Arc::clone(&api);
         let credentials = credentials.clone();
         spawn(Box::pin(async move {
             let opening = open(socket, ends, credentials.as_deref(), service);
-            if let Ok(Ok(opened)) = timeout(BEGINNING_TIMEOUT, opening).await {
-                serve_connection(&server, opened, ends, &api).await;
+            let outcome = match timeout(BEGINNING_TIMEOUT, opening).await {
+                Ok(Ok(opened)) => serve_connection(opened, ends, &api).await,
+                // The client has left, or the handshake has logged its failure.
+                Ok(Err(_)) => Ok(()),
+                Err(_) => Err(Closure::NoRequest),
+            };
+            if let Err(closure) = outcome {
+                api.router.intake.calls.closures.report(closure, ends);
             }
             drop(permit);
         }));
+    }
+}
+
+fn log_failed_accept(error: &io::Error) {
+    let remedy = "Check the open-file limit (ulimit -n) and the machine's memory";
+    if let Some((_, more)) = refusals::admit_line(None, remedy) {
+        tracing::warn!("cannot accept a client's connection: {error}. {remedy}{more}");
     }
 }
 
@@ -189,7 +174,7 @@ fn only_http() -> http::Response<Body> {
     Status::unimplemented("this port serves only HTTP: use an address from --listen-client-urls").into_http()
 }
 
-/// hyper moves the future of a response several times on its way into a task, so all of it is in one box.
+/// The future of a response is moved several times on its way into a task, so all of it is in one box.
 fn answer(api: Arc<Api>, service: Service, request: http::Request<RequestBody>) -> Answer {
     let at_once = |response| -> Answer { Box::pin(ready(Ok(response))) };
     match service {
@@ -201,29 +186,50 @@ fn answer(api: Arc<Api>, service: Service, request: http::Request<RequestBody>) 
     }
 }
 
-async fn serve_connection(
-    server: &auto::Builder<TokioExecutor>,
-    opened: Opened,
-    ends: Option<Ends>,
-    api: &Arc<Api>,
-) {
+/// Serves a connection until it ends, or until the member stops and has answered the calls in progress.
+async fn serve_connection(opened: Opened, ends: Option<Ends>, api: &Arc<Api>) -> Result<(), Closure> {
     let Opened { stream, service, uses_tls, name } = opened;
     let remote = Remote::new(ends.map(|ends| ends.remote), uses_tls, name);
     let share = Share::of_client(&api.router.intake.budget, remote);
-    let answer = service_fn(|request: http::Request<Incoming>| {
-        let request = request.map(|frames| RequestBody::received(Arc::clone(&share), frames));
-        answer(Arc::clone(api), service, request)
-    });
     let stream = Corked::new(stream);
-    let mut connection = pin!(server.serve_connection(TokioIo::new(Legal::new(stream.clone())), answer));
+    let (stop, stopped) = oneshot::channel();
+    let mut serving = pin!(stream.drive(serve_http(&stream, service, &share, api, stopped)));
     let mut closing = api.router.member.closing.subscribe();
     tokio::select! {
-        () = stream.drive(connection.as_mut()) => return,
+        outcome = &mut serving => {
+            return if stream.has_timed_out() { Err(Closure::Unresponsive) } else { outcome.unwrap_or(Ok(())) };
+        }
         _ = closing.wait_for(|closes| *closes) => {}
     }
-    // Calls in progress are answered, and the client is told to use another member.
-    connection.as_mut().graceful_shutdown();
-    while timeout(STREAM_END_TIMEOUT, stream.drive(connection.as_mut())).await.is_err()
-        && !share.has_only_ended_streams()
-    {}
+    _ = stop.send(());
+    while timeout(STREAM_END_TIMEOUT, &mut serving).await.is_err() && !share.has_only_ended_streams() {}
+    Ok(())
+}
+
+/// Serves the version of HTTP that the client's first bytes have.
+async fn serve_http(
+    stream: &Corked,
+    service: Service,
+    share: &Arc<Share>,
+    api: &Arc<Api>,
+    mut stop: oneshot::Receiver<()>,
+) -> Result<(), Closure> {
+    let start = tokio::select! {
+        start = timeout(BEGINNING_TIMEOUT, stream.starts_with(HTTP2_START)) => start,
+        _ = &mut stop => return Ok(()),
+    };
+    let Ok(is_http2) = start.map_err(|_| Closure::NoRequest)? else { return Ok(()) };
+    if is_http2 {
+        let answer = |request: http::Request<_>| {
+            let request = request.map(|frames| RequestBody::of_http2(Arc::clone(share), frames));
+            answer(Arc::clone(api), service, request)
+        };
+        return http2::serve(stream, api.router.intake.limits, answer, &mut stop).await;
+    }
+    let answer = |request: http::Request<_>| {
+        let request = request.map(|frames| RequestBody::of_http1(Arc::clone(share), frames));
+        answer(Arc::clone(api), service, request)
+    };
+    let idle_timeout = if service == Service::Watching { METRICS_IDLE_TIMEOUT } else { IDLE_TIMEOUT };
+    http1::serve(stream, idle_timeout, answer, &mut stop).await
 }

@@ -1,7 +1,10 @@
-//! Sends all replies that are ready on a connection with one system call.
+//! The stream of a client's connection, which reads and writes in turns.
 //!
 //! The HTTP/2 library flushes after every frame of 256 bytes or more. A corked stream ignores those flushes, and writes
 //! when the connection's task has nothing more to do. No reply waits for a timer.
+//!
+//! The library also reads for as long as bytes arrive, and no call gets its frames meanwhile. So a turn reads a limited
+//! number of bytes.
 
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
@@ -9,7 +12,8 @@ use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, ready};
 
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
+use tokio::time::Instant;
 
 use crate::server::tls::Stream;
 
@@ -18,6 +22,9 @@ const BUFFER_BYTES: usize = 64 << 10;
 
 /// The buffer begins with this size, which most replies fit. The allocator serves it much faster than the full size.
 const FIRST_BUFFER_BYTES: usize = 1 << 10;
+
+/// A connection that has read this much lets the other tasks of its thread run.
+const TURN_BYTES: usize = 64 << 10;
 
 /// A stream with a write buffer. All clones belong to one task, so the lock is never contended.
 #[derive(Clone)]
@@ -30,15 +37,47 @@ struct Buffered {
     written: usize,
     /// Known from the first byte that is written. No HTTP/2 connection begins with the `H` of a status line.
     is_http1: Option<bool>,
+    /// The first bytes of the stream, if they have only been looked at.
+    peeked: Vec<u8>,
+    /// How much this turn has read.
+    turn_bytes: usize,
+    last_read: Instant,
+    has_timed_out: bool,
 }
 
 impl Buffered {
+    fn note_failure(&mut self, error: &io::Error) {
+        // Linux reports the latest ICMP error in place of the timeout, if there was one.
+        use io::ErrorKind::{HostUnreachable, NetworkUnreachable, TimedOut};
+        self.has_timed_out |= matches!(error.kind(), TimedOut | HostUnreachable | NetworkUnreachable);
+    }
+
+    fn poll_receive(&mut self, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        if !self.peeked.is_empty() {
+            let count = self.peeked.len().min(buffer.remaining());
+            buffer.put_slice(&self.peeked[..count]);
+            self.peeked = self.peeked[count..].to_vec();
+            return Poll::Ready(Ok(()));
+        }
+        if self.turn_bytes >= TURN_BYTES {
+            context.waker().wake_by_ref();
+            return Poll::Pending;
+        }
+        let before = buffer.filled().len();
+        let read = ready!(Pin::new(&mut self.stream).poll_read(context, buffer));
+        self.turn_bytes += buffer.filled().len() - before;
+        self.last_read = Instant::now();
+        Poll::Ready(read.inspect_err(|error| self.note_failure(error)))
+    }
+
     fn poll_send(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         if self.buffer.is_empty() {
             return Poll::Ready(Ok(()));
         }
         while self.written < self.buffer.len() {
-            match ready!(Pin::new(&mut self.stream).poll_write(context, &self.buffer[self.written..]))? {
+            let written =
+                ready!(Pin::new(&mut self.stream).poll_write(context, &self.buffer[self.written..]));
+            match written.inspect_err(|error| self.note_failure(error))? {
                 0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
                 count => self.written += count,
             }
@@ -52,21 +91,58 @@ impl Buffered {
 
 impl Corked {
     pub(crate) fn new(stream: Stream) -> Corked {
-        Corked(Arc::new(Mutex::new(Buffered { stream, buffer: Vec::new(), written: 0, is_http1: None })))
+        Corked(Arc::new(Mutex::new(Buffered {
+            stream,
+            buffer: Vec::new(),
+            written: 0,
+            is_http1: None,
+            peeked: Vec::new(),
+            turn_bytes: 0,
+            last_read: Instant::now(),
+            has_timed_out: false,
+        })))
     }
 
     fn lock(&self) -> MutexGuard<'_, Buffered> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Runs the user of this stream, and sends its bytes whenever it waits. Ends early if the stream fails.
-    pub(crate) async fn drive(&self, connection: impl Future) {
+    /// Whether the stream starts with these bytes. They remain unread.
+    pub(crate) async fn starts_with(&self, expected: &[u8]) -> io::Result<bool> {
+        // hyper refuses garbage at once only if its first read shows that, so this takes more than it needs.
+        let mut start = Vec::with_capacity(FIRST_BUFFER_BYTES);
+        let mut stream = self.clone();
+        while start.len() < expected.len() && expected.starts_with(&start) {
+            if stream.read_buf(&mut start).await? == 0 {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+        }
+        let is_equal = start.starts_with(expected);
+        self.lock().peeked = start;
+        Ok(is_equal)
+    }
+
+    /// When the latest bytes were read.
+    pub(crate) fn last_read(&self) -> Instant {
+        self.lock().last_read
+    }
+
+    /// Whether TCP has given up on the other end.
+    pub(crate) fn has_timed_out(&self) -> bool {
+        self.lock().has_timed_out
+    }
+
+    /// Runs the user of this stream, and sends its bytes whenever it waits. Returns `None` early if the stream fails.
+    pub(crate) async fn drive<T>(&self, connection: impl Future<Output = T>) -> Option<T> {
         let mut connection = pin!(connection);
         poll_fn(|context| {
-            let polled = connection.as_mut().poll(context).map(drop);
-            if let Poll::Ready(Err(_)) = self.lock().poll_send(context) { Poll::Ready(()) } else { polled }
+            let polled = connection.as_mut().poll(context).map(Some);
+            let mut buffered = self.lock();
+            buffered.turn_bytes = 0;
+            let has_failed = matches!(buffered.poll_send(context), Poll::Ready(Err(_)));
+            if has_failed && polled.is_pending() { Poll::Ready(None) } else { polled }
         })
-        .await;
+        .await
     }
 }
 
@@ -76,7 +152,7 @@ impl AsyncRead for Corked {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.lock().stream).poll_read(context, buffer)
+        self.lock().poll_receive(context, buffer)
     }
 }
 
@@ -129,7 +205,7 @@ impl AsyncWrite for Corked {
 mod tests {
     use std::future::pending;
 
-    use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
+    use tokio::io::{AsyncWriteExt, duplex};
 
     use super::*;
 
@@ -147,7 +223,7 @@ mod tests {
         };
         let mut received = [0; 100];
         tokio::select! {
-            () = corked.drive(write) => panic!("the writer waits"),
+            _ = corked.drive(write) => panic!("the writer waits"),
             count = far.read(&mut received) => assert_eq!(&received[..count.expect("the pipe is open")], b"onetwo"),
         }
         assert_eq!(corked.lock().buffer.capacity(), 0);

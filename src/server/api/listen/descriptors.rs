@@ -11,7 +11,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::Service;
 use crate::server::api::router::Router;
-use crate::server::tls::refusals::{self, Ends};
+use crate::server::tls::refusals::Ends;
 
 /// More connections are closed at once, whatever the memory and the open-file limit are.
 const CONNECTIONS_MAX: u64 = 20_000;
@@ -80,7 +80,7 @@ impl Limits {
         )
     }
 
-    /// Returns a permit for a new connection, or logs that there is none.
+    /// Returns a permit for a new connection, or reports that there is none.
     pub(super) fn admit(
         &self,
         router: &Router,
@@ -104,7 +104,8 @@ impl Limits {
                 }
                 _ => "Raise the open-file limit (ulimit -n), or look for a client that leaks connections",
             };
-            refusals::log(ends, &format_args!("the limit of {max} {kind} connections is reached"), remedy);
+            let cause = format_args!("the limit of {max} {kind} connections is reached");
+            router.intake.calls.closures.report_rejection(ends, &cause, remedy);
         }
         permit
     }

@@ -3,26 +3,23 @@
 //! It answers every `Range` with the requested key and a value of zeros. It has no limits, metrics or permissions, so
 //! their cost counts against dkv.
 
-use std::convert::Infallible;
+use std::future::pending;
 use std::io;
 use std::num::NonZeroU16;
 
 use http::{Request, Response};
 use http_body_util::{BodyExt, Limited};
-use hyper::body::Incoming;
-use hyper::service::service_fn;
-use hyper_util::rt::TokioIo;
 use prost::Message;
 use tokio::net::TcpListener;
 use tonic::Status;
 use tonic::body::Body;
 
-use super::authority::Legal;
-use super::connections::http_server;
 use super::cork::Corked;
 use super::sockets::Listener;
 use super::workers::Workers;
+use super::{Answer, http2};
 use crate::server::api::errors;
+use crate::server::api::grpc::inbound::Inbound;
 use crate::server::api::grpc::reply::PREFIX_BYTES;
 use crate::server::api::grpc::{self, sender};
 use crate::server::api::limits::{REQUEST_BYTES_MAX, RequestLimits};
@@ -40,16 +37,17 @@ pub(crate) async fn serve(
         let (socket, _) = listener.accept().await?;
         workers.spawn(Box::pin(async move {
             let Ok(stream) = socket.register().map(Corked::new) else { return };
-            let answer = service_fn(|request| async move {
-                Ok::<_, Infallible>(range(request, value_bytes).await.unwrap_or_else(Status::into_http))
-            });
-            let server = http_server(RequestLimits::DEFAULT);
-            stream.drive(server.serve_connection(TokioIo::new(Legal::new(stream.clone())), answer)).await;
+            let answer = |request| -> Answer {
+                Box::pin(
+                    async move { Ok(range(request, value_bytes).await.unwrap_or_else(Status::into_http)) },
+                )
+            };
+            stream.drive(http2::serve(&stream, RequestLimits::DEFAULT, answer, pending::<()>())).await;
         }));
     }
 }
 
-async fn range(request: Request<Incoming>, value_bytes: usize) -> Result<Response<Body>, Status> {
+async fn range(request: Request<Inbound>, value_bytes: usize) -> Result<Response<Body>, Status> {
     if request.uri().path() != method::kv::RANGE {
         return Err(Status::unimplemented("the floor serves only Range"));
     }

@@ -4,7 +4,8 @@
 //! |---|---|
 //! | `sockets`, `connections`, `descriptors` | accept connections, up to a limit |
 //! | `workers` | the threads that serve connections |
-//! | `authority`, `cork` | repair the headers of old clients; send many replies with one write |
+//! | `http1`, `http2` | serve one connection, within the limits of its protocol |
+//! | `authority`, `cork` | repair the headers of some clients; read and write in turns |
 //! | `log` | the request log |
 //! | `floor` | the same stack without a store, for benchmarks |
 
@@ -13,6 +14,8 @@ pub(super) mod connections;
 mod cork;
 mod descriptors;
 pub(crate) mod floor;
+mod http1;
+mod http2;
 mod log;
 pub(super) mod sockets;
 pub(super) mod workers;
@@ -21,6 +24,7 @@ use std::convert::Infallible;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use http::{Request, Response, Version};
 use tonic::body::Body;
@@ -31,6 +35,13 @@ use super::options::Options;
 use super::router::Router;
 use super::web::Web;
 use crate::server::node::client::Client;
+
+/// How long a connection may take for its TLS handshake, for its first bytes, and then for HTTP/2's preface or the header
+/// of its first request in HTTP/1.
+const BEGINNING_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The limit on the headers of a request.
+const HEADER_BYTES_MAX: usize = 16 << 10;
 
 /// The future of a response.
 type Answer = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;

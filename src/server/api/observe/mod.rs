@@ -5,6 +5,7 @@
 //! | `subject` | the keys or names that a request is about, without its values and passwords |
 //! | `request` | one request, and whether it is a change or a security event |
 //! | `warnings` | slow requests, security events and requests over a rate limit in the member's log |
+//! | `closures` | counts and logs the connections that end at a limit |
 //! | `audit` | the audit log |
 //! | `collector`, `spans`, `no_spans` | distributed tracing |
 //! | `top` | counts requests by client and by prefix, while `dkv top` asks for it |
@@ -12,6 +13,7 @@
 //! By default, an ordinary request costs a copy of its first key and a few comparisons.
 
 mod audit;
+mod closures;
 mod collector;
 #[cfg(not(feature = "traces"))]
 mod no_spans;
@@ -25,6 +27,7 @@ mod warnings;
 use std::time::Duration;
 
 pub(crate) use self::audit::Audit;
+pub(crate) use self::closures::{Closure, Closures};
 pub(crate) use self::collector::Collector;
 #[cfg(not(feature = "traces"))]
 pub(crate) use self::no_spans::{Span, Spans};

@@ -1,6 +1,7 @@
 //! Tests of what a member serves to clients: gRPC, the JSON gateway and the status page.
 
 mod auth;
+mod connections;
 mod etcd;
 mod etcd_clients;
 mod forwarded_responses;

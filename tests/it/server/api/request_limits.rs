@@ -178,6 +178,10 @@ fn metrics_ports_have_their_own_connection_limit_and_refusals_are_logged() {
     eventually("a served probe", is_served);
     eventually("a log line for each limit", || texts.iter().all(|text| logged(text) > 0));
     assert!(texts.iter().all(|text| logged(text) < 20), "not every refusal is logged");
+    let page = eventually("the metrics", || try_http(port_of(&metrics), "GET /metrics", "", "")).text();
+    let prefix = "dkv_client_connections_closed_total{reason=\"connection_limit\"} ";
+    let counted = page.lines().find_map(|line| line.strip_prefix(prefix)?.parse::<u64>().ok());
+    assert!(counted >= Some(20 + 170), "every refusal is counted: {counted:?}");
 }
 
 #[test]

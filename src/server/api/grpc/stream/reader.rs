@@ -18,7 +18,7 @@ use crate::server::api::grpc::budget::{Held, Share, acquire};
 use crate::server::api::grpc::repeated::Bounded;
 use crate::server::api::grpc::reply::PREFIX_BYTES;
 use crate::server::api::grpc::trace::Trace;
-use crate::server::api::grpc::{self, Intake, REQUEST_TIMEOUT};
+use crate::server::api::grpc::{self, Intake, REQUEST_TIMEOUT, gzip};
 
 /// The requests that may wait for the handler. A larger request waits alone. The stream ends if a further
 /// request finds no space within [`REQUEST_TIMEOUT`].
@@ -108,7 +108,8 @@ impl Feeder<'_> {
         Ok(true)
     }
 
-    /// Reads one message with its prefix. Memory is taken as the bytes arrive, not as the prefix announces them.
+    /// Reads and decompresses one message with its prefix. Memory is taken as the bytes arrive, not as the prefix
+    /// announces them.
     async fn read_message(
         &mut self,
         body: &mut (impl Body<Data = Bytes> + Unpin),
@@ -125,6 +126,13 @@ impl Feeder<'_> {
                 return Err(errors::too_large());
             }
             let missing = PREFIX_BYTES + length - bytes.len();
+            if missing == 0 && gzip::is_compressed(&bytes) {
+                let bytes_max = self.intake.request_bytes_max();
+                let (bytes, mut held) =
+                    Box::pin(gzip::decompress(bytes, held, &self.share, bytes_max)).await?;
+                held.merge(self.share.hold(OVERHEAD_BYTES, queued)?);
+                return Ok((bytes, held));
+            }
             if missing == 0 {
                 return Ok((bytes, held));
             }

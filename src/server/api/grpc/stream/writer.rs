@@ -132,7 +132,7 @@ pub(super) struct Ending {
 }
 
 impl Ending {
-    /// Returns when the client has cancelled the call or disconnected. hyper then drops the body.
+    /// Returns when the client has cancelled the call or disconnected. The connection then drops the body.
     pub(super) async fn cancelled(&self) {
         self.queue.closed().await;
     }
@@ -157,7 +157,7 @@ impl Ending {
 
 /// The response body of a stream.
 pub(super) struct Outbox {
-    /// hyper does not poll the body of a stalled stream, so the other end must be able to free this.
+    /// The connection does not poll the body of a stalled stream, so the other end must be able to free this.
     unsent: Arc<Mutex<Unsent>>,
     /// Closes when HTTP/2 has written the latest piece.
     written: Option<oneshot::Receiver<()>>,

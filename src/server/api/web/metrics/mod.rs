@@ -386,6 +386,14 @@ impl MemberMetrics {
             received,
         )?;
         out.counter("etcd_network_client_grpc_sent_bytes_total", "Bytes sent to clients.", sent)?;
+        let closed =
+            calls.closures.counts().map(|(reason, count)| (vec![("reason", reason.to_owned())], count));
+        out.family(
+            MetricType::Counter,
+            "dkv_client_connections_closed_total",
+            "Client connections that this member closed or turned away, by reason.",
+            closed.collect(),
+        )?;
         let methods = calls.methods();
         let started = methods.iter().map(|(path, method)| (method_labels(path), method.started())).collect();
         out.family(
