@@ -126,6 +126,13 @@ groups:
         annotations:
           summary: The member will soon refuse connections. Raise its open-file limit.
 
+      - alert: DkvConnectionsClosed
+        expr: rate(dkv_client_connections_closed_total{job=~".*dkv.*",reason=~"connection_limit|http2_limit"}[5m]) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: The member keeps closing client connections for {{ $labels.reason }}. Its log names the clients.
+
       - alert: DkvCertificateExpiring
         expr: >-
           dkv_tls_expiry_timestamp_seconds{job=~".*dkv.*",kind!="crl"} < time() + 14 * 86400

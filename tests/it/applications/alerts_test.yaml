@@ -53,11 +53,13 @@ tests:
       - { series: 'dkv_rate_limit_exceeded_total{job="dkv",instance="failing",mode="enforce"}', values: 0+1x40 }
       - { series: 'dkv_audit_lines_dropped_total{job="dkv",instance="healthy"}', values: 3+0x40 }
       - { series: 'dkv_audit_lines_dropped_total{job="dkv",instance="failing"}', values: 0+1x40 }
+      - { series: 'dkv_client_connections_closed_total{job="dkv",instance="healthy",reason="idle"}', values: 0+1x40 }
+      - { series: 'dkv_client_connections_closed_total{job="dkv",instance="failing",reason="connection_limit"}', values: 0+1x40 }
     promql_expr_test:
       - expr: count by (instance) (ALERTS{alertstate="firing"})
         eval_time: 30m
         exp_samples:
-          - { labels: '{instance="failing"}', value: 19 }
+          - { labels: '{instance="failing"}', value: 20 }
   # This alert is about a whole cluster. Only its leader has a recent time.
   - interval: 1m
     input_series:
