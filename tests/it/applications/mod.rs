@@ -1,6 +1,6 @@
-//! Runs unmodified etcd applications against dkv: Kubernetes, `etcdctl` and client libraries.
+//! Runs unmodified etcd applications against dkv: Kubernetes, `etcdctl`, HAProxy and client libraries.
 //!
-//! `.ci/install` puts Kubernetes and the libraries into `.tools`.
+//! `.ci/install` puts Kubernetes, HAProxy and the libraries into `.tools`.
 
 mod bitnami;
 mod chart;
@@ -10,6 +10,7 @@ mod dashboard;
 mod deployment;
 mod disturbances;
 mod etcdctl;
+mod haproxy;
 mod image;
 mod kubeadm;
 mod kubernetes;

@@ -39,7 +39,7 @@ impl Machines {
     }
 
     /// A text of the manual, with the addresses and paths of these machines.
-    fn localize(&self, text: &str) -> String {
+    pub(crate) fn localize(&self, text: &str) -> String {
         text.replace("10.0.0.", "127.0.0.")
             .replace(":2379", &format!(":{}", self.client_port))
             .replace(":2380", &format!(":{}", self.peer_port))
