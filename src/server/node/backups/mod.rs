@@ -80,6 +80,7 @@ struct Upload {
     name: Name,
     began: Moment,
     length_bytes: u64,
+    checksum: target::Checksum,
     marker: Marker,
 }
 
@@ -124,7 +125,7 @@ impl Keeper {
         let name = latest.name;
         if self.verified != Some(name) {
             // Only the target knows the length of this backup. After one interval, a new one is due anyway.
-            if let Err(error) = target.verify(&name.to_string(), health.interval.max(CHECK_TIME_MIN)) {
+            if let Err(error) = target.verify(&name.to_string(), None, health.interval.max(CHECK_TIME_MIN)) {
                 let place = self.backups.location.join(&name);
                 health.set_failure(Some(format!("cannot verify the backup {place}: {error}")));
                 if error.kind() == ErrorKind::InvalidData {
@@ -165,11 +166,15 @@ impl Keeper {
 
         target.remove_unfinished(|name| series.owns(name))?;
         let Backups { data_directory, is_stopping, .. } = &*self.backups;
+        let mut checksum = target::Checksum::default();
         let length_bytes = target.put(&name.to_string(), size_bytes, data_directory, |put| {
-            write(&mut |chunk| if is_stopping.load(Ordering::Relaxed) { Err(stopping()) } else { put(chunk) })
+            write(&mut |chunk| {
+                keep_end(&mut checksum, chunk);
+                if is_stopping.load(Ordering::Relaxed) { Err(stopping()) } else { put(chunk) }
+            })
         })?;
 
-        let upload = Upload { name, began, length_bytes, marker };
+        let upload = Upload { name, began, length_bytes, checksum, marker };
         // A target that never allows the check must not fill up.
         if let Some(previous) = self.unchecked.replace(upload.clone())
             && series.is_unchecked(&previous.name)
@@ -184,9 +189,9 @@ impl Keeper {
 
     /// Checks and marks an upload.
     fn finish(&mut self, target: &Target, upload: &Upload) -> io::Result<()> {
-        let Upload { name, began, length_bytes, marker } = upload;
+        let Upload { name, began, length_bytes, checksum, marker } = upload;
         let time_max = CHECK_TIME_MIN + Duration::from_secs(length_bytes / CHECK_BYTES_PER_SECOND_MIN);
-        if let Err(error) = target.verify(&name.to_string(), time_max) {
+        if let Err(error) = target.verify(&name.to_string(), Some(*checksum), time_max) {
             // After any other error the target may still have an intact backup, so that stays for another check.
             if matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::NotFound) {
                 self.unchecked = None;
@@ -242,6 +247,14 @@ impl Keeper {
         self.listed = target.list(Some(identity.cluster), &self.listed)?;
         Ok(Series::take(&mut self.listed.clone(), identity.cluster, self.backups.health.directories()))
     }
+}
+
+/// Keeps the last bytes of a sequence of chunks in `end`.
+fn keep_end(end: &mut [u8], chunk: &[u8]) {
+    let count = chunk.len().min(end.len());
+    end.rotate_left(count);
+    let start = end.len() - count;
+    end[start..].copy_from_slice(&chunk[chunk.len() - count..]);
 }
 
 fn remove_backup(target: &Target, backup: &Stored) -> io::Result<()> {

@@ -28,6 +28,9 @@ const READERS: usize = 8;
 /// How many data directories the markers of one list may name together.
 const DIRECTORIES_MAX: usize = 2_000_000;
 
+/// The SHA-256 at the end of a backup.
+pub(super) type Checksum = [u8; 32];
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Location {
     Directory(PathBuf),
@@ -193,11 +196,24 @@ impl Target {
 
     /// Reads a backup, and checks its checksum and every key. An error has the kind `InvalidData` only if the target has
     /// answered every read. The time is limited, because a target can claim any length.
-    pub(super) fn verify(&self, name: &str, time_max: Duration) -> io::Result<()> {
+    ///
+    /// A backup ends with its checksum. If that is known, another valid backup in its place does not pass.
+    pub(super) fn verify(
+        &self,
+        name: &str,
+        checksum: Option<Checksum>,
+        time_max: Duration,
+    ) -> io::Result<()> {
         let file = Object { time_max, ..self.object(name)? };
         // The check reads only the target's answers, and never the store.
         let checked = Boundary::new("the backup target").run(|| {
-            backup::open(&file, &mut |_, _| ()).and_then(|frame| frame.summarize(&file, &mut |_, _| ()))
+            let frame = backup::open(&file, &mut |_, _| ())?;
+            let mut stored = Checksum::default();
+            file.read_at(file.length_bytes.saturating_sub(stored.len() as u64), &mut stored)?;
+            if checksum.is_some_and(|uploaded| uploaded != stored) {
+                return Err(io::Error::other("the target has another backup under this name"));
+            }
+            frame.summarize(&file, &mut |_, _| ())
         })?;
         let kind = if file.has_failed.get() { ErrorKind::Other } else { ErrorKind::InvalidData };
         checked.map(drop).map_err(|error| io::Error::new(kind, error))

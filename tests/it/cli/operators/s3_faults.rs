@@ -43,6 +43,8 @@ pub(super) enum Fault {
     Range(&'static str, usize),
     /// Answers with an empty page that names another.
     FurtherPage,
+    /// Answers with this object.
+    Object(&'static [u8]),
 }
 
 /// Gets the name of a call, how many of its kind came before, and the head of its request.
@@ -171,6 +173,7 @@ impl Store {
             Some(Fault::Refuse(status, code)) => refusal(status, code),
             Some(Fault::Silence) => return reader.read_to_end(&mut body).map(drop),
             Some(Fault::Range(_, length)) => (206, vec![0; length]),
+            Some(Fault::Object(bytes)) => (206, bytes.to_vec()),
             Some(Fault::FurtherPage) => {
                 let token = format!("<NextContinuationToken>{earlier}</NextContinuationToken>");
                 (200, format!("<ListBucketResult>{token}</ListBucketResult>").into())
@@ -251,6 +254,19 @@ fn a_panic_in_the_client_of_s3_only_fails_the_backup() {
     node.logs(&["the backup to s3://b/ failed", "panicked"]);
     node.logs(&["saved and verified"]);
     assert_eq!(node.metric("dkv_backup_failures_total"), 1.0);
+}
+
+#[test]
+fn another_valid_backup_does_not_pass_the_check() {
+    let scratch = Scratch::new("s3-swapped");
+    let other = Node::start(scratch.path(), "other", "", &[]);
+    other.dkv("put a b");
+    other.dkv("snapshot save other.backup");
+    let swapped = Fault::Object(fs::read(scratch.join("other.backup")).expect("the file exists").leak());
+    let store = Store::start(move |call, _, _| (call == "get").then_some(swapped));
+    store
+        .member(&scratch, "--backup-to s3://b", &KEYS)
+        .logs(&["failed", "has another backup under this name"]);
 }
 
 #[test]
