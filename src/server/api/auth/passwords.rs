@@ -23,6 +23,29 @@ use crate::server::api::member::lines::Lines;
 /// The pause between the logins of root that pass although their source guesses too fast.
 const EXTRA_ATTEMPT_INTERVAL: Duration = Duration::from_millis(100);
 
+/// A larger login gets no such attempt. One could otherwise fill their line.
+const EXTRA_ATTEMPT_BYTES_MAX: u64 = 1024;
+
+/// The attempt that each connection has for root. It is given back unless a password is checked.
+struct ExtraAttempt<'a>(&'a Remote);
+
+impl ExtraAttempt<'_> {
+    fn of(remote: &Remote) -> Option<ExtraAttempt<'_>> {
+        let is_taken = remote.has_tried_root.swap(true, Ordering::Relaxed);
+        if is_taken { None } else { Some(ExtraAttempt(remote)) }
+    }
+
+    fn spend(self) {
+        std::mem::forget(self);
+    }
+}
+
+impl Drop for ExtraAttempt<'_> {
+    fn drop(&mut self) {
+        self.0.has_tried_root.store(false, Ordering::Relaxed);
+    }
+}
+
 /// The request that has a password.
 #[derive(Clone, Copy)]
 pub(super) struct Asker<'a> {
@@ -137,8 +160,8 @@ impl Passwords {
         let slot = self.digests.hash_one((client.user, client.source)) as u16;
         // A wrong password may be right after the next change, so the digest includes the stored hash.
         let guess = self.digests.hash_one((user, &password, &account.password));
-        let has_tried_root = &asker.remote.has_tried_root;
-        let has_extra_attempt = account.is_root && !has_tried_root.swap(true, Ordering::Relaxed);
+        let may_try_again = account.is_root && asker.request_bytes <= EXTRA_ATTEMPT_BYTES_MAX;
+        let extra_attempt = if may_try_again { ExtraAttempt::of(asker.remote) } else { None };
 
         let mut turn = self.turns.take(client, asker.request_bytes).await?;
         let attempt = {
@@ -149,18 +172,21 @@ impl Passwords {
             Attempt::Counted => {}
             Attempt::Repeated => return Err(wrong_password()),
             // Behind a proxy, root has the source of the client that guesses. So each connection keeps one attempt.
-            Attempt::TooSoon if has_extra_attempt => {
+            Attempt::TooSoon if extra_attempt.is_some() => {
                 drop(turn);
                 let pause = async {
                     sleep(EXTRA_ATTEMPT_INTERVAL).await;
                     Ok(())
                 };
-                self.extra_attempts.pass(slot, asker.request_bytes, pause).await?;
+                self.extra_attempts.pass(slot, 0, pause).await?;
                 turn = self.turns.take(client, asker.request_bytes).await?;
             }
             Attempt::TooSoon => return Err(too_many_attempts()),
         }
 
+        if let Some(attempt) = extra_attempt {
+            attempt.spend();
+        }
         let failures = Arc::clone(&self.failures);
         let is_right = run(turn, move || {
             let is_right = matches(&password, account.password.as_ref());
@@ -174,7 +200,7 @@ impl Passwords {
             return Err(wrong_password());
         }
         if account.is_root {
-            has_tried_root.store(false, Ordering::Relaxed);
+            asker.remote.has_tried_root.store(false, Ordering::Relaxed);
         }
         Ok(())
     }

@@ -92,6 +92,20 @@ async fn guesses_do_not_lock_root_out() {
 }
 
 #[tokio::test]
+#[ignore = "gate"]
+async fn large_guesses_do_not_lock_root_out() {
+    let member = Member::in_memory("");
+    enable(&member);
+    guess(&member.connect().await).await;
+    let mut flood = JoinSet::new();
+    for at in 0..5 {
+        flood.spawn(log_in(member.connect().await, "root".to_owned(), at.to_string().repeat(300_000)));
+    }
+    flood.join_next().await.expect("there are guesses").expect("no call panics").expect_err("it is wrong");
+    log_in_root(&member.connect().await, PASSWORD).await.expect("root logs in");
+}
+
+#[tokio::test]
 #[cfg(target_os = "linux")]
 async fn guesses_count_for_their_own_address() {
     let member = Member::in_memory("");
