@@ -19,6 +19,10 @@ use crate::core::machine::{Mode, Principal, RateLimit};
 /// How long an empty bucket takes to fill.
 const WINDOW: Duration = Duration::from_secs(1);
 
+/// The longest debt of bytes that requests can cause which are never refused. Many of them need no login, and a burst must
+/// not shut out all clients at that address for hours.
+const UNREFUSED_DEBT_MAX: Duration = Duration::from_secs(10);
+
 /// Which rate a request counts against.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
@@ -59,6 +63,8 @@ pub struct Cost {
 pub struct Payer {
     principal: Principal,
     class: Class,
+    /// See [`UNREFUSED_DEBT_MAX`].
+    has_bounded_debt: bool,
 }
 
 /// A limit that a request exceeds.
@@ -120,6 +126,13 @@ impl Buckets {
         };
         // Probes need no login. A long debt would let a burst of them shut out all clients at that address for hours.
         *requests = after_taking(*requests, 1, rate, now).min(now + 2 * WINDOW);
+    }
+
+    /// The same for a request that is never refused.
+    fn take_bounded(&mut self, limit: &RateLimit, cost: Cost, now: Duration) {
+        let ceiling = self.bytes.max(now + WINDOW + UNREFUSED_DEBT_MAX);
+        self.take(limit, cost, now);
+        self.bytes = self.bytes.min(ceiling);
     }
 
     fn are_full(&self, now: Duration) -> bool {
@@ -260,19 +273,25 @@ impl Limiter {
             let is_over = !classes[cost.class as usize].wait(limit, cost.kind, now).is_zero();
             // No request ever waits for the buckets of probes and renewals, so a debt there would cost nothing.
             let class = if is_over && cost.class == Class::Liveness { Class::Keys } else { cost.class };
-            classes[class as usize].take(limit, cost, now);
-            payers.extend(payer(limit, class));
+            classes[class as usize].take_bounded(limit, cost, now);
+            payers.extend(payer(limit, class).map(|payer| Payer { has_bounded_debt: true, ..payer }));
         });
         payers
     }
 
     /// Takes the bytes of a reply from the [payers](Verdict::payers) of its request.
     pub fn charge_reply(&mut self, client: &[Principal], payers: &[Payer], bytes: u64, now: Duration) {
-        for Payer { principal, class } in payers {
+        for Payer { principal, class, has_bounded_debt } in payers {
             // The limit may have been removed while the request ran.
             if let Some(Account { limit, clients, .. }) = self.accounts.get_mut(principal) {
                 let classes = clients.buckets(own_key(limit, client), self.clients_max, now);
-                classes[*class as usize].take(limit, Cost { class: *class, kind: None, bytes }, now);
+                let buckets = &mut classes[*class as usize];
+                let cost = Cost { class: *class, kind: None, bytes };
+                if *has_bounded_debt {
+                    buckets.take_bounded(limit, cost, now);
+                } else {
+                    buckets.take(limit, cost, now);
+                }
             }
         }
     }
@@ -280,7 +299,7 @@ impl Limiter {
 
 /// Only a limit on bytes is charged for replies.
 fn payer(limit: &RateLimit, class: Class) -> Option<Payer> {
-    limit.bytes.map(|_| Payer { principal: limit.principal.clone(), class })
+    limit.bytes.map(|_| Payer { principal: limit.principal.clone(), class, has_bounded_debt: false })
 }
 
 /// The name of a client's own buckets, unless the clients of this limit share theirs.

@@ -24,6 +24,7 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use super::Remote;
+use super::inbound::WindowUse;
 use crate::server::api::errors;
 use crate::server::api::limits::{CONNECTION_STREAMS, MemoryLimits};
 use crate::server::node::shards::RangePlaces;
@@ -36,6 +37,9 @@ pub(crate) const PIECE_BYTES: usize = 32 << 10;
 const SMALL_REQUEST_BYTES: usize = 64 << 10;
 
 const RESERVATION_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How many calls of one connection may wait for their rate.
+const CONNECTION_WAITING_CALLS: usize = CONNECTION_STREAMS / 2;
 
 const MEMBER_TURNS: usize = 8;
 const CONNECTION_TURNS: usize = 2;
@@ -98,6 +102,7 @@ impl Budget {
 /// What the calls of one connection may use.
 pub(crate) struct Share {
     pub(crate) remote: Remote,
+    pub(crate) window: WindowUse,
     member: Arc<Budget>,
     request_bytes: Arc<Semaphore>,
     /// Its places for the ranges of a sharded cluster.
@@ -109,6 +114,7 @@ pub(crate) struct Share {
     turns: Arc<Semaphore>,
     reads: Arc<Semaphore>,
     streams: Arc<Semaphore>,
+    waiting_calls: Arc<Semaphore>,
 }
 
 /// A part of a share or of the budget. Dropping it gives it back.
@@ -157,6 +163,7 @@ impl Share {
     pub(crate) fn of_client(member: &Arc<Budget>, remote: Remote) -> Arc<Share> {
         Arc::new(Share {
             remote,
+            window: WindowUse::default(),
             member: Arc::clone(member),
             own_piece: semaphore(1),
             request_bytes: semaphore(member.limits.connection_request_bytes()),
@@ -166,6 +173,7 @@ impl Share {
             turns: semaphore(CONNECTION_TURNS),
             reads: semaphore(CONNECTION_READS),
             streams: semaphore(CONNECTION_STREAMS),
+            waiting_calls: semaphore(CONNECTION_WAITING_CALLS),
         })
     }
 
@@ -207,6 +215,19 @@ impl Share {
     pub(crate) fn stream(&self) -> Option<Permit> {
         let take = |slots: &Arc<Semaphore>| Arc::clone(slots).try_acquire_owned().ok();
         Some(Permit { _connection: Some(take(&self.streams)?), _member: Some(take(&self.member.streams)?) })
+    }
+
+    /// A place for a call that waits for its rate, if one is free now.
+    ///
+    /// HTTP/2 limits the calls of a connection, and a client holds back all further ones. So waiting calls must leave as
+    /// many to probes and renewals as long-lived streams do.
+    pub(crate) fn waiting_place(&self) -> Option<Permit> {
+        let waiting = CONNECTION_WAITING_CALLS - self.waiting_calls.available_permits();
+        if waiting >= self.streams.available_permits() {
+            return None;
+        }
+        let place = Arc::clone(&self.waiting_calls).try_acquire_owned().ok()?;
+        Some(Permit { _connection: Some(place), _member: None })
     }
 
     /// Whether the connection only waits for its client to read the end of a stream. A call holds the share

@@ -8,6 +8,7 @@
 use std::collections::VecDeque;
 use std::mem::take;
 use std::pin::Pin;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::task::{Context, Poll, Waker};
 
@@ -19,6 +20,20 @@ const SMALL_FRAME_BYTES: usize = 1 << 10;
 
 /// Small frames are joined until they have this size.
 const JOINED_BYTES: usize = 16 << 10;
+
+/// The flow-control window of a connection.
+pub(crate) const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
+
+/// How much of a connection's window the unread bytes of all its calls take.
+#[derive(Clone, Default)]
+pub(crate) struct WindowUse(Arc<AtomicUsize>);
+
+impl WindowUse {
+    /// A full window would hold up every call of the connection.
+    pub(crate) fn is_above_half(&self) -> bool {
+        self.0.load(Ordering::Relaxed) > CONNECTION_WINDOW_BYTES as usize / 2
+    }
+}
 
 /// The bytes that have arrived, in order.
 #[derive(Default)]
@@ -59,6 +74,7 @@ impl Unread {
 struct Inbox {
     stream: RecvStream,
     unread: Unread,
+    window: WindowUse,
     /// How the body has ended, after the unread bytes.
     end: Option<Result<(), Reason>>,
     reader: Option<Waker>,
@@ -68,6 +84,7 @@ impl Inbox {
     /// Takes the next bytes, and lets the client send as many again.
     fn pop(&mut self) -> Option<Bytes> {
         let chunk = self.unread.pop()?;
+        self.window.0.fetch_sub(chunk.len(), Ordering::Relaxed);
         let released = self.stream.flow_control().release_capacity(chunk.len());
         // That fails only if h2 has already taken back the window of a stream that has ended.
         drop(released);
@@ -97,8 +114,8 @@ pub(crate) struct Inbound(Arc<Mutex<Inbox>>);
 
 impl Inbound {
     /// The body gets its bytes only while the collector is polled.
-    pub(crate) fn new(stream: RecvStream) -> (Inbound, Collector) {
-        let inbox = Inbox { stream, unread: Unread::default(), end: None, reader: None };
+    pub(crate) fn new(stream: RecvStream, window: WindowUse) -> (Inbound, Collector) {
+        let inbox = Inbox { stream, unread: Unread::default(), window, end: None, reader: None };
         let inbox = Arc::new(Mutex::new(inbox));
         let collector = Collector(Arc::downgrade(&inbox));
         (Inbound(inbox), collector)
@@ -140,7 +157,10 @@ impl Collector {
             && let Poll::Ready(frame) = inbox.stream.poll_data(context)
         {
             match frame {
-                Some(Ok(frame)) => inbox.unread.push(frame),
+                Some(Ok(frame)) => {
+                    inbox.window.0.fetch_add(frame.len(), Ordering::Relaxed);
+                    inbox.unread.push(frame);
+                }
                 Some(Err(error)) => inbox.end = Some(Err(error.reason().unwrap_or(Reason::CANCEL))),
                 None => inbox.end = Some(Ok(())),
             }

@@ -183,14 +183,19 @@ impl Intake {
         share: &Arc<Share>,
         trace: &Trace,
     ) -> Result<(I, Held), Status> {
-        let read = timeout(REQUEST_TIMEOUT, self.read(body, share, trace))
-            .await
-            .map_err(|_| errors::request_late())?;
-        let decoded = read.and_then(|(bytes, held)| Ok((message::<I>(bytes.into())?, held)))?;
+        let read = timeout(REQUEST_TIMEOUT, self.read(body, share, trace)).await;
+        let read = read.unwrap_or_else(|_| Err(errors::request_late()));
+        let decoded = match read.and_then(|(bytes, held)| Ok((message::<I>(bytes.into())?, held))) {
+            Ok(decoded) => decoded,
+            Err(error) => {
+                Box::pin(throttle::pay_for_unreadable(trace)).await?;
+                return Err(error);
+            }
+        };
         trace.describe(&decoded.0);
         let authorized = caller::admit().await;
         if let Some(doubt) = throttle::check(trace)?
-            && let Err(refusal) = Box::pin(throttle::resolve(trace, doubt, authorized.is_ok())).await
+            && let Err(refusal) = Box::pin(throttle::resolve(trace, share, doubt, authorized.is_ok())).await
         {
             drop(decoded);
             Box::pin(sleep(throttle::REFUSAL_DELAY)).await;
@@ -213,6 +218,7 @@ impl Intake {
             let frame = frame.map_err(|_| errors::request_cancelled())?;
             // Trailers are ignored, and so is the empty frame with which some clients end a request.
             let Some(data) = frame.into_data().ok().filter(|data| !data.is_empty()) else { continue };
+            trace.count_received(data.len());
             let more = share.hold(data.len(), bytes.len())?;
             match &mut held {
                 Some(held) => held.merge(more),
@@ -225,9 +231,11 @@ impl Intake {
         }
         let mut held = held.ok_or_else(no_message)?;
         if gzip::is_compressed(&bytes) {
+            let compressed_bytes = bytes.len();
             (bytes, held) = Box::pin(gzip::decompress(bytes, held, share, self.request_bytes_max())).await?;
+            // The larger form counts, because gzip can be padded.
+            trace.count_received(bytes.len().saturating_sub(compressed_bytes));
         }
-        trace.count_received(bytes.len());
         Ok((bytes, held))
     }
 }

@@ -8,9 +8,12 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use tokio::task::spawn_blocking;
+use tokio::time::sleep;
 use tonic::Status;
 
 use super::Remote;
+use super::budget::Share;
+use super::inbound::WindowUse;
 use super::trace::Trace;
 use crate::core::kv::{EngineError, LeaseId};
 use crate::core::machine::{Mode, Principal, RateLimit, Tables};
@@ -154,7 +157,12 @@ pub(super) fn check(trace: &Trace) -> Result<Option<Doubt>, Status> {
 
 /// Lets a probe go on, and refuses or delays a request that is over its limit. `is_authorized` says whether its caller
 /// may use the method.
-pub(super) async fn resolve(trace: &Trace, doubt: Doubt, is_authorized: bool) -> Result<(), Status> {
+pub(super) async fn resolve(
+    trace: &Trace,
+    share: &Share,
+    doubt: Doubt,
+    is_authorized: bool,
+) -> Result<(), Status> {
     let request = trace.request();
     let excess = match doubt {
         Doubt::Probe if has_small_value(&request).await? => {
@@ -169,6 +177,7 @@ pub(super) async fn resolve(trace: &Trace, doubt: Doubt, is_authorized: bool) ->
     if !may_wait {
         return Err(over_rate(&excess.limit.principal));
     }
+    let _place = share.waiting_place().ok_or_else(errors::too_many)?;
     excess.wait_and_count(trace).await?;
     // The caller may have lost its rights meanwhile.
     caller::admit().await
@@ -211,11 +220,15 @@ async fn is_release(request: &Request<'_>) -> Result<bool, Status> {
     look_up(move |view| Ok(view.index_get(&key)?.is_some_and(|(_, row)| row.lease() == lease))).await
 }
 
-/// Counts a new watcher as a read. One over the rate is delayed and never refused: it may resume a running watch, and
+/// Counts a new watcher as a read. One over the rate is delayed and not refused: it may resume a running watch, and
 /// clients do not retry a watcher that is cancelled. Its bytes count with the stream's [events](count_events).
-pub(crate) async fn pace_watcher(trace: &Trace) -> Result<(), Status> {
+pub(crate) async fn pace_watcher(trace: &Trace, window: &WindowUse) -> Result<(), Status> {
     let cost = Cost { class: Class::Keys, kind: Some(Kind::Read), bytes: 0 };
     if let Some(excess) = admit(trace, cost, |_, _| ())? {
+        // The requests behind this one would fill the window, and the connection's renewals could then not be sent.
+        if window.is_above_half() {
+            return Err(over_rate(&excess.limit.principal));
+        }
         let member = caller::member()?;
         excess.wait(&member).await?;
     }
@@ -231,6 +244,16 @@ pub(crate) fn count_events(trace: &Trace) -> Result<Option<Box<Excess>>, Status>
 /// cannot renew less often.
 pub(crate) fn pay_for_renewals(trace: &Trace) -> Result<(), Status> {
     pay(trace, Cost { class: Class::Liveness, kind: None, bytes: trace.take_unpaid_bytes() })
+}
+
+/// Counts a request that was too large, malformed or late as a read, and delays its error like a refusal.
+pub(super) async fn pay_for_unreadable(trace: &Trace) -> Result<(), Status> {
+    if caller::with_member(Member::has_rate_limits)?? {
+        let bytes = trace.request().received_bytes;
+        pay(trace, Cost { class: Class::Keys, kind: Some(Kind::Read), bytes })?;
+        sleep(REFUSAL_DELAY).await;
+    }
+    Ok(())
 }
 
 /// Counts a request for a monitoring route as a probe. Its reply has no keys, and does not count.

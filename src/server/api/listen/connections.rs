@@ -224,7 +224,7 @@ async fn serve_http(
             let request = request.map(|frames| RequestBody::of_http2(Arc::clone(share), frames));
             answer(Arc::clone(api), service, request)
         };
-        return http2::serve(stream, api.router.intake.limits, answer, &mut stop).await;
+        return http2::serve(stream, api.router.intake.limits, &share.window, answer, &mut stop).await;
     }
     let answer = |request: http::Request<_>| {
         let request = request.map(|frames| RequestBody::of_http1(Arc::clone(share), frames));

@@ -19,7 +19,7 @@ use super::sockets::Listener;
 use super::workers::Workers;
 use super::{Answer, http2};
 use crate::server::api::errors;
-use crate::server::api::grpc::inbound::Inbound;
+use crate::server::api::grpc::inbound::{Inbound, WindowUse};
 use crate::server::api::grpc::reply::PREFIX_BYTES;
 use crate::server::api::grpc::{self, sender};
 use crate::server::api::limits::{REQUEST_BYTES_MAX, RequestLimits};
@@ -42,7 +42,15 @@ pub(crate) async fn serve(
                     async move { Ok(range(request, value_bytes).await.unwrap_or_else(Status::into_http)) },
                 )
             };
-            stream.drive(http2::serve(&stream, RequestLimits::DEFAULT, answer, pending::<()>())).await;
+            stream
+                .drive(http2::serve(
+                    &stream,
+                    RequestLimits::DEFAULT,
+                    &WindowUse::default(),
+                    answer,
+                    pending::<()>(),
+                ))
+                .await;
         }));
     }
 }

@@ -20,13 +20,12 @@ use tonic::body::Body;
 use super::authority::Legal;
 use super::cork::Corked;
 use super::{Answer, BEGINNING_TIMEOUT, HEADER_BYTES_MAX};
-use crate::server::api::grpc::inbound::{Collector, Inbound};
+use crate::server::api::grpc::inbound::{CONNECTION_WINDOW_BYTES, Collector, Inbound, WindowUse};
 use crate::server::api::limits::RequestLimits;
 use crate::server::api::observe::Closure;
 
-/// The flow-control windows of one request and of a connection.
+/// The flow-control window of one request.
 const REQUEST_WINDOW_BYTES: u32 = 1 << 20;
-const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
 
 /// The memory that h2 may use for small frames until they are collected. It is enough for 16,384 frames, which is more
 /// than a connection [reads in one turn](super::cork).
@@ -45,6 +44,7 @@ const INVALID_CALLS_MAX: usize = 10_000;
 pub(super) async fn serve(
     stream: &Corked,
     limits: RequestLimits,
+    window: &WindowUse,
     answer: impl Fn(Request<Inbound>) -> Answer,
     stop: impl Future,
 ) -> Result<(), Closure> {
@@ -73,7 +73,7 @@ pub(super) async fn serve(
                 Some(Ok((request, responder))) => {
                     let is_head = request.method() == Method::HEAD;
                     let (head, body) = request.into_parts();
-                    let (body, collector) = Inbound::new(body);
+                    let (body, collector) = Inbound::new(body, window.clone());
                     let response = answer(Request::from_parts(head, body));
                     tokio::spawn(run_call(collector, response, responder, is_head));
                 }

@@ -12,12 +12,12 @@ use super::lines::Lines;
 use crate::core::kv::{EngineError, View};
 use crate::core::machine::{Principal, RATE_LIMITS_ROW, RateLimit, Table, Tables};
 use crate::core::raft::{Bytes, Index};
-use crate::core::requests::rates::{Cost, Exceeded, Limiter, Payer, own_key};
+use crate::core::requests::rates::{Class, Cost, Exceeded, Limiter, Payer, own_key};
 
 /// How many busy clients get buckets of their own under the default limit.
 const CLIENTS_MAX: usize = 16_384;
 
-/// The longest wait at the front of a line. So even a rate of 0 lets one request pass in this time.
+/// The longest wait of a call at the front of a line. So even a rate of 0 lets one request pass in this time.
 const TURN_MAX: Duration = Duration::from_secs(1);
 
 pub(super) struct Rates {
@@ -133,10 +133,16 @@ impl Member {
     ) -> Result<Option<Payer>, Status> {
         let now = || self.rates.start.elapsed();
         let at_front = async {
-            let wait = self.limiter()?.map(|mut loaded| loaded.limiter.wait(client, cost, now()));
-            // The timer would round a wait of zero up to a millisecond.
-            if let Some(wait) = wait.filter(|wait| !wait.is_zero()) {
+            loop {
+                let wait = self.limiter()?.map(|mut loaded| loaded.limiter.wait(client, cost, now()));
+                // The timer would round a wait of zero up to a millisecond.
+                let Some(wait) = wait.filter(|wait| !wait.is_zero()) else { break };
                 sleep(wait.min(TURN_MAX)).await;
+                // Events have no deadline, and a large batch in each turn would exceed any rate. The limit may have changed.
+                let is_batch_of_events = cost.class == Class::Events && cost.kind.is_none();
+                if !is_batch_of_events {
+                    break;
+                }
             }
             Ok(self.limiter()?.and_then(|mut loaded| loaded.limiter.overdraw(client, cost, now())))
         };

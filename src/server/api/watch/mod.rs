@@ -138,7 +138,7 @@ impl WatchService {
             let Some(WatchRequest { request_union }) = reader.next().await? else { return pending().await };
             let Some(mut request) = request_union.map(request) else { continue };
             if matches!(request, Request::Create(..)) {
-                Box::pin(pace_watcher(trace)).await?;
+                Box::pin(pace_watcher(trace, &reader.window)).await?;
             }
             if let (Request::Create(create, latest), Some(groups)) = (&mut request, groups) {
                 *latest = Some(Box::pin(groups.latest(&create.selector)).await?);

@@ -7,12 +7,18 @@ use dkv::api::proto::{
     LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest, LockRequest, WatchCreateRequest,
     WatchRequest, watch_request::RequestUnion,
 };
+use dkv::machine::{Mode, Principal, RateLimit};
+use dkv::policy::rates::{Class, Cost, Kind, Limiter};
+use http::uri::PathAndQuery;
 use tokio::task::JoinSet;
+use tokio::time::timeout;
+use tonic::client::Grpc;
 use tonic::{Code, Status};
+use tonic_prost::ProstCodec;
 
 use crate::kit::connection::{Call, Connection};
-use crate::kit::grpc::{assert_refused, methods, short};
-use crate::kit::{Member, eventually_async};
+use crate::kit::grpc::{assert_refused, methods, short, unary};
+use crate::kit::{Member, TIMEOUT, eventually_async};
 
 const RANGE: &str = "/etcdserverpb.KV/Range";
 const TXN: &str = "/etcdserverpb.KV/Txn";
@@ -158,13 +164,84 @@ async fn a_release_reads_nothing_else_and_waits_its_turn() {
     assert!(start.elapsed() >= Duration::from_secs(3));
 }
 
+#[test]
+fn a_burst_of_probes_causes_no_long_debt() {
+    let mut limit = RateLimit::new(Principal::Default, Mode::Enforce);
+    limit.bytes = Some(1000);
+    let mut limiter = Limiter::new(1);
+    limiter.set_limits(vec![limit]);
+    let cost = |class, bytes| Cost { class, kind: Some(Kind::Read), bytes };
+    for _ in 0..100 {
+        let payers = limiter.pay(&[], cost(Class::Liveness, 1 << 20), Duration::ZERO);
+        limiter.charge_reply(&[], &payers, 1 << 20, Duration::ZERO);
+    }
+    assert_eq!(limiter.wait(&[], cost(Class::Keys, 1), Duration::ZERO).as_secs(), 10);
+}
+
+#[tokio::test]
+async fn an_unreadable_request_pays() {
+    let member = Member::in_memory("");
+    let connection = Connection::to(&member).await;
+    limit(&member, "--bytes 1000");
+    let huge = RangeRequest { key: vec![0; 2 << 20].into(), ..RangeRequest::default() };
+    assert_refused(connection.call::<()>(RANGE, huge).await, Code::InvalidArgument, "too large");
+    assert_over_rate(get(&connection, "a").await);
+}
+
+#[tokio::test]
+#[ignore = "gate"]
+async fn waiting_calls_leave_room_for_probes() {
+    let member = Member::in_memory("");
+    let channel = member.connect().await;
+    limit(&member, "--writes 0");
+    // More calls than a connection may have at once.
+    let mut calls = JoinSet::new();
+    for id in 1..=3000 {
+        let channel = channel.clone();
+        calls.spawn(async move {
+            unary::<_, ()>(&channel, "/etcdserverpb.Lease/LeaseRevoke", LeaseRevokeRequest { id }).await
+        });
+    }
+    await_exceeded(&member, "all calls to arrive", 3000).await;
+    unary::<_, ()>(&channel, "/etcdserverpb.Maintenance/Status", ()).await.expect("a probe never waits");
+}
+
+#[tokio::test]
+#[ignore = "gate"]
+async fn waiting_watchers_leave_the_window_to_probes() {
+    let member = Member::in_memory("");
+    let channel = member.connect().await;
+    limit(&member, "--reads 0");
+    let create = RequestUnion::CreateRequest(watch_from(&"k".repeat(100_000), 0));
+    let request = WatchRequest { request_union: Some(create) };
+    let mut streams = JoinSet::new();
+    for _ in 0..6 {
+        let mut client = Grpc::new(channel.clone());
+        let requests = tokio_stream::iter(vec![request.clone(); 1000]);
+        streams.spawn(async move {
+            client.ready().await.expect("the member runs");
+            let path = PathAndQuery::from_static("/etcdserverpb.Watch/Watch");
+            let opened =
+                client.streaming(tonic::Request::new(requests), path, ProstCodec::<_, ()>::default());
+            let mut responses = opened.await?.into_inner();
+            while responses.message().await?.is_some() {}
+            Ok(())
+        });
+    }
+    let first = timeout(TIMEOUT, streams.join_next()).await.expect("a stream gives way");
+    let outcome: Result<(), Status> = first.expect("there are streams").expect("no call panics");
+    // Clients resume a stream after this code.
+    assert_refused(outcome, Code::Unavailable, "too many requests");
+    unary::<_, ()>(&channel, "/etcdserverpb.Maintenance/Status", ()).await.expect("a probe never waits");
+}
+
 #[tokio::test]
 #[ignore = "gate"]
 async fn a_watch_over_its_bytes_is_slowed_and_loses_nothing() {
     let member = Member::in_memory("");
     let connection = Connection::to(&member).await;
     let first = connection.put("a", vec![0; 100_000]).await;
-    limit(&member, "--bytes 1000");
+    limit(&member, "--bytes 40000");
 
     let start = Instant::now();
     for _ in 0..3 {
@@ -172,7 +249,7 @@ async fn a_watch_over_its_bytes_is_slowed_and_loses_nothing() {
         watch.create(watch_from("a", first)).await;
         assert_eq!(watch.next().await.events.len(), 1);
     }
-    // The first replay uses up the bytes of 100 seconds.
-    assert!(start.elapsed() >= Duration::from_secs(2));
+    // Two replays take five seconds of the rate, of which the full bucket has one.
+    assert!(start.elapsed() >= Duration::from_secs(4));
     get(&connection, "b").await.expect("events have buckets of their own");
 }

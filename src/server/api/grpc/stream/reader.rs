@@ -15,6 +15,7 @@ use tonic::Status;
 
 use crate::server::api::errors;
 use crate::server::api::grpc::budget::{Held, Share, acquire};
+use crate::server::api::grpc::inbound::WindowUse;
 use crate::server::api::grpc::repeated::Bounded;
 use crate::server::api::grpc::reply::PREFIX_BYTES;
 use crate::server::api::grpc::trace::Trace;
@@ -38,9 +39,10 @@ struct Queued {
 pub(super) fn new<I>(intake: &Intake, share: Arc<Share>, trace: Arc<Trace>) -> (Feeder<'_>, Reader<I>) {
     let (sender, queue) = mpsc::unbounded_channel();
     let space = Arc::new(Semaphore::new(QUEUE_BYTES));
+    let window = share.window.clone();
     (
         Feeder { intake, share, trace: Arc::clone(&trace), queue: sender, space, rest: Bytes::new() },
-        Reader { queue, trace, held: None, message: PhantomData },
+        Reader { queue, trace, window, held: None, message: PhantomData },
     )
 }
 
@@ -48,6 +50,7 @@ pub(super) fn new<I>(intake: &Intake, share: Arc<Share>, trace: Arc<Trace>) -> (
 pub(crate) struct Reader<I> {
     queue: mpsc::UnboundedReceiver<Queued>,
     trace: Arc<Trace>,
+    pub(crate) window: WindowUse,
     /// The memory of the latest request, which counts until the handler asks for the next one.
     held: Option<Held>,
     message: PhantomData<fn() -> I>,
@@ -128,8 +131,11 @@ impl Feeder<'_> {
             let missing = PREFIX_BYTES + length - bytes.len();
             if missing == 0 && gzip::is_compressed(&bytes) {
                 let bytes_max = self.intake.request_bytes_max();
+                let compressed_bytes = bytes.len();
                 let (bytes, mut held) =
                     Box::pin(gzip::decompress(bytes, held, &self.share, bytes_max)).await?;
+                // The larger form counts, because gzip can be padded. The caller counts the plain one.
+                self.trace.count_received(compressed_bytes.saturating_sub(bytes.len()));
                 held.merge(self.share.hold(OVERHEAD_BYTES, queued)?);
                 return Ok((bytes, held));
             }
