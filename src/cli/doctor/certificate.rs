@@ -9,7 +9,7 @@ use x509_parser::time::ASN1Time;
 use super::trust::{BOTH_PURPOSES, Chain, Verdict};
 use super::{Finding, Problem};
 use crate::server::tls::expiry::SOON_DAYS;
-use crate::server::tls::x509::Authorities;
+use crate::server::tls::x509::{Authorities, Certificate, Purpose};
 
 const DAY_SECONDS: i64 = 86_400;
 
@@ -26,6 +26,12 @@ pub(super) fn examine_chain(path: &Path, authorities: &Authorities) -> Option<Fi
     let chain = Chain { place: path.display().to_string(), certificates, purposes: &BOTH_PURPOSES };
     match chain.check(authorities) {
         Verdict::Refused(refusal) if refusal.is_out_of_date() => None,
+        Verdict::Accepted if !Certificate::parse(&chain.certificates[0]).ok()?.allows(Purpose::Client) => {
+            let reason =
+                "the certificate lacks the extended key usage clientAuth, so only a server can use it";
+            let remedy = "As a peer certificate, it needs both usages, or a separate --peer-client-cert-file";
+            Some(Finding::new(chain.place, Problem::DoubtfulCertificate, reason, remedy))
+        }
         verdict => chain.finding(verdict, "--cacert"),
     }
 }

@@ -17,6 +17,17 @@ pub(super) enum Verdict {
     PartlyRefused(Refusal),
 }
 
+impl Verdict {
+    /// Whether one of the CAs has signed the chain, even if it breaks a rule.
+    pub(super) fn is_signed(&self) -> bool {
+        match self {
+            Verdict::Accepted => true,
+            Verdict::Foreign(_) => false,
+            Verdict::Refused(refusal) | Verdict::PartlyRefused(refusal) => refusal.is_signed,
+        }
+    }
+}
+
 /// A certificate, followed by its intermediate CAs.
 pub(super) struct Chain {
     /// The file or the address that it comes from.
@@ -61,7 +72,7 @@ impl Chain {
         };
         let own = Certificate::parse(&self.certificates[0]).map_or("it".to_owned(), |own| own.label());
         let reason = format!("with the CAs of {source}, this release refuses {own}{extent}: {refusal}");
-        Some(Finding::new(&self.place, problem, reason, refusal.flaw.remedy()))
+        Some(Finding::new(&self.place, problem, reason, refusal.remedy()))
     }
 }
 

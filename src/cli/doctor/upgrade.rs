@@ -94,11 +94,12 @@ pub(super) async fn examine(mut addresses: Vec<Address>, credentials: &ClientTls
         if let Some(authorities) = credentials.authorities().ok().flatten() {
             let chain =
                 Chain { place: address.clone(), certificates: shown.chain, purposes: &[Purpose::Server] };
-            match chain.check(&authorities) {
-                // Nothing that a stranger says is followed.
-                Verdict::Foreign(_) => continue,
-                verdict => findings.extend(chain.finding(verdict, "--cacert")),
+            let verdict = chain.check(&authorities);
+            // The files and addresses that a stranger names are not followed.
+            if !verdict.is_signed() {
+                continue;
             }
+            findings.extend(chain.finding(verdict, "--cacert"));
         }
         findings.extend(examine_files(&address, shown.status.certificates, credentials));
         for listed in shown.list.members.iter().flat_map(|member| member.client_urls.first()) {

@@ -70,7 +70,7 @@ impl ClientTls {
         let refusal = authorities.verify(&chain[0], &chain[1..], Purpose::Client, UnixTime::now()).err()?;
         Some(format!(
             "the server may refuse the client certificate, because by --cacert {refusal}. {}",
-            refusal.flaw.remedy()
+            refusal.remedy()
         ))
     }
 

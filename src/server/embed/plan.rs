@@ -74,6 +74,7 @@ impl Plan {
         let extras = extras(&config)?;
 
         let mut warnings = BTreeSet::from_iter(tls_warnings);
+        warnings.extend(peer_credentials.as_ref().and_then(|credentials| credentials.configs().warning));
         warnings.extend(peers.warnings.drain(..).chain(clients.warnings.drain(..)));
         warnings.extend(config.api.warning().into_iter().chain(config.records.warnings()));
         warnings.extend(config.engine.warning(&extras));

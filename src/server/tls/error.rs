@@ -73,7 +73,7 @@ pub(super) fn describe(error: &rustls::Error) -> String {
 /// A sentence to append to the error of a failed handshake.
 fn advice(error: &rustls::Error) -> String {
     let remedy = match Refusal::behind(error) {
-        Some(refusal) => Some(refusal.flaw.remedy()),
+        Some(refusal) => Some(refusal.remedy()),
         None => distrust(error),
     };
     remedy.map_or_else(String::new, |remedy| format!(". {remedy}"))
@@ -86,7 +86,7 @@ fn distrust(error: &rustls::Error) -> Option<&'static str> {
             CertificateError::UnknownIssuer | CertificateError::BadSignature,
         ) => Some(
             "The remote certificate is from another CA than this end trusts: use the CA file of that cluster, and a \
-             certificate from that CA",
+             certificate from that CA. If an intermediate CA has signed it, the remote end must send that CA too",
         ),
         rustls::Error::AlertReceived(AlertDescription::UnknownCA | AlertDescription::DecryptError) => Some(
             "The local certificate is from another CA than the remote end trusts: issue it from the CA of that cluster",
@@ -149,7 +149,7 @@ impl HandshakeError {
         })
     }
 
-    /// Why this end has refused a certificate from a trusted CA, unless that certificate is outside its own dates.
+    /// Why this end has refused a certificate, unless that is from another CA or outside its own dates.
     pub(crate) fn refusal(&self) -> Option<&Refusal> {
         let HandshakeError::Other(error) = self else { return None };
         Refusal::behind(error)

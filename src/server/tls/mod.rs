@@ -97,6 +97,8 @@ pub(crate) struct Configs {
     pub(crate) verifies_clients: bool,
     /// Whether a peer may present a certificate that is for clients only.
     pub(crate) admits_client_only: bool,
+    /// Why the peers would refuse this end. Established connections hide that until a restart.
+    pub(crate) warning: Option<String>,
     /// Keeps the dates of these contents in the log and the metrics.
     _periods: Arc<[expiry::Validity]>,
 }
@@ -140,6 +142,9 @@ impl Reloader {
         let mut loaded = self.loaded.lock().expect("the lock is not poisoned");
         loaded.checked_at = Instant::now();
         let Ok(configs) = read else { return };
+        if let Some(warning) = &configs.warning {
+            tracing::warn!("{warning}");
+        }
         loaded.configs = configs;
         if has_changed {
             tracing::info!(

@@ -5,8 +5,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use sha2::{Digest, Sha256};
-use tokio_rustls::rustls::server::WebPkiClientVerifier;
+use tokio_rustls::rustls::pki_types::{CertificateDer, UnixTime};
 use tokio_rustls::rustls::server::danger::ClientCertVerifier;
+use tokio_rustls::rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use tokio_rustls::rustls::{self, ServerConfig};
 
 use super::expiry::{Kind, Validity, track};
@@ -14,7 +15,7 @@ use super::files::{self, Stamp, certificates, revoked_serials, stamp};
 use super::keys::{self, Identity};
 use super::suites::Suites;
 use super::verifier::{Incoming, Outgoing, Revoked};
-use super::x509::Authorities;
+use super::x509::{Authorities, Purpose};
 use super::{AllowedNames, Configs, CredentialsError, Files, is_for_servers};
 
 /// The PEM files of a certificate and of its private key.
@@ -49,11 +50,16 @@ pub(crate) struct Policy {
     pub(crate) trusts_any_server: bool,
     /// Whether a client's certificate names its user, so that it needs no password.
     pub(crate) names_users: bool,
+    /// Whether this end also connects to ports with the same settings, as a peer does.
+    pub(crate) has_peers: bool,
 }
 
 /// The content of a [`KeyPair`]: what this end presents in a handshake.
 struct Presented {
     identity: Identity,
+    path: PathBuf,
+    /// At least one certificate. This end's own comes first.
+    chain: Vec<CertificateDer<'static>>,
     is_for_servers: bool,
     /// A hash of the private key.
     secret: [u8; 32],
@@ -67,8 +73,23 @@ impl Presented {
         periods.extend(Validity::of(&paths.certificate, Kind::Certificate, &chain));
         let is_for_servers = is_for_servers(&chain[0]);
         let secret = Sha256::new_with_prefix("dkv secret").chain_update(private_key.secret_der()).finalize();
-        let identity = keys::identity(chain, &private_key).map_err(|source| paths.invalid(source))?;
-        Ok(Presented { identity, is_for_servers, secret: secret.into() })
+        let path = paths.certificate.clone();
+        let identity = keys::identity(chain.clone(), &private_key).map_err(|source| paths.invalid(source))?;
+        Ok(Presented { identity, path, chain, is_for_servers, secret: secret.into() })
+    }
+
+    /// A warning if peers that trust these CAs would refuse the certificate.
+    fn check(&self, authorities: &Authorities, purpose: Purpose) -> Option<String> {
+        let refusal = authorities.verify(&self.chain[0], &self.chain[1..], purpose, UnixTime::now()).err()?;
+        // The peers may trust another CA file, and the dates have their own warning.
+        if refusal.flaw.is_foreign() || refusal.is_out_of_date() {
+            return None;
+        }
+        Some(format!(
+            "{}: peers will refuse new connections, because {refusal}. {}",
+            self.path.display(),
+            refusal.remedy()
+        ))
     }
 }
 
@@ -99,7 +120,7 @@ impl Policy {
         paths.into_iter().map(|path| stamp(path)).collect()
     }
 
-    /// Reads all files. The new configurations resume no earlier session, so a revoked certificate cannot return by one.
+    /// Reads all files.
     pub(super) fn read(&self, files: &Files, protocols: &[&[u8]]) -> Result<Configs, CredentialsError> {
         let mut periods = Vec::new();
         let own_paths = KeyPair { certificate: files.certificate.clone(), key: files.key.clone() };
@@ -119,16 +140,19 @@ impl Policy {
         }
         let server = self.server_config(Arc::clone(&own.identity), incoming, protocols);
 
+        let as_server = own.check(&authorities, Purpose::Server);
         let outgoing = match &self.client_pair {
             Some(paths) => Presented::read(paths.clone(), &mut periods)?,
             None => own,
         };
+        let warning =
+            as_server.or_else(|| outgoing.check(&authorities, Purpose::Client)).filter(|_| self.has_peers);
         if let Some(path) = &self.server_authorities {
             authorities.extend(certificates(path)?);
         }
         let authorities = if self.trusts_any_server { None } else { Some(authorities) };
-        let client = Outgoing { authorities, revoked }.into_builder(&self.suites);
-        let client = client.with_client_cert_resolver(outgoing.identity);
+        let client =
+            Outgoing { authorities, revoked }.into_config_with(&self.suites, Some(outgoing.identity));
 
         // Members have certificates of the same kind, so one that dials with a client-only certificate must admit such
         // certificates too. A list of allowed names keeps ordinary clients out by itself.
@@ -140,6 +164,7 @@ impl Policy {
             secret,
             verifies_clients: files.authorities.is_some(),
             admits_client_only,
+            warning,
             _periods: track(periods),
         })
     }
@@ -150,12 +175,18 @@ impl Policy {
         verifier: Arc<dyn ClientCertVerifier>,
         protocols: &[&[u8]],
     ) -> ServerConfig {
+        let verifies_clients = verifier.offer_client_auth();
         let mut server = ServerConfig::builder_with_provider(Arc::new(self.suites.provider()))
             .with_protocol_versions(&self.suites.versions())
             .expect("each of these versions has a suite")
             .with_client_cert_verifier(verifier)
             .with_cert_resolver(identity);
         server.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
+        // A resumed session checks no certificate, so one that has expired since would still pass.
+        if verifies_clients {
+            server.session_storage = Arc::new(NoServerSessionStorage {});
+            server.send_tls13_tickets = 0;
+        }
         server
     }
 }

@@ -9,7 +9,7 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use tokio::net::TcpStream;
-use tokio_rustls::rustls::{AlertDescription, CertificateError, Error};
+use tokio_rustls::rustls::{AlertDescription, CertificateError, Error, PeerIncompatible};
 
 use super::error::describe;
 use super::x509::{Flaw, RENEW, Refusal};
@@ -91,7 +91,7 @@ pub(super) fn log_handshake(ends: Option<Ends>, error: &Error) {
 fn remedy(error: &Error) -> &'static str {
     use CertificateError::{BadSignature, ExpiredContext, NotValidYetContext, UnknownIssuer};
     if let Some(refusal) = Refusal::behind(error) {
-        return refusal.flaw.remedy();
+        return refusal.remedy();
     }
     match error {
         Error::NoCertificatesPresented => {
@@ -107,6 +107,9 @@ fn remedy(error: &Error) -> &'static str {
              --client-cert-allowed-hostname"
         }
         Error::InvalidCertificate(_) => Flaw::Malformed.remedy(),
+        Error::PeerIncompatible(PeerIncompatible::NoSignatureSchemesInCommon) => {
+            "The other end does not support the kind of this member's key: give this member an RSA or a P-256 key"
+        }
         Error::AlertReceived(AlertDescription::HandshakeFailure) => {
             "The other end may have an unsupported key such as P-224: use an RSA, P-256, P-384, P-521 or Ed25519 key"
         }

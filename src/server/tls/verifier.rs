@@ -5,13 +5,13 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use tokio_rustls::rustls::client::WantsClientCert;
+use tokio_rustls::rustls::client::Resumption;
 use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use tokio_rustls::rustls::{
-    CertificateError, ClientConfig, ConfigBuilder, DigitallySignedStruct, DistinguishedName, Error,
-    ProtocolVersion, SignatureScheme,
+    CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, Error, ProtocolVersion,
+    SignatureScheme,
 };
 
 use super::AllowedNames;
@@ -28,10 +28,9 @@ impl Revoked {
         if self.0.is_empty() {
             return Ok(());
         }
-        for certificate in intermediates.iter().chain([own]) {
-            let (_, parsed) = x509_parser::parse_x509_certificate(certificate)
-                .map_err(|_| CertificateError::BadEncoding)?;
-            if self.0.contains(&parsed.serial.to_bytes_be()) {
+        // An unreadable certificate can be in no chain.
+        for certificate in intermediates.iter().chain([own]).filter_map(|der| Certificate::parse(der).ok()) {
+            if self.0.contains(&certificate.serial()) {
                 return Err(CertificateError::Revoked.into());
             }
         }
@@ -119,19 +118,22 @@ impl Outgoing {
 
     /// The settings of a client with every supported suite.
     pub(crate) fn into_config(self, identity: Option<Identity>) -> ClientConfig {
-        let builder = self.into_builder(&Suites::default());
-        match identity {
-            Some(identity) => builder.with_client_cert_resolver(identity),
-            None => builder.with_no_client_auth(),
-        }
+        self.into_config_with(&Suites::default(), identity)
     }
 
-    pub(super) fn into_builder(self, suites: &Suites) -> ConfigBuilder<ClientConfig, WantsClientCert> {
-        ClientConfig::builder_with_provider(Arc::new(suites.provider()))
+    pub(super) fn into_config_with(self, suites: &Suites, identity: Option<Identity>) -> ClientConfig {
+        let builder = ClientConfig::builder_with_provider(Arc::new(suites.provider()))
             .with_protocol_versions(&suites.versions())
             .expect("each of these versions has a suite")
             .dangerous()
-            .with_custom_certificate_verifier(Arc::new(self))
+            .with_custom_certificate_verifier(Arc::new(self));
+        let mut config = match identity {
+            Some(identity) => builder.with_client_cert_resolver(identity),
+            None => builder.with_no_client_auth(),
+        };
+        // A resumed session checks no certificate, so one that has expired since would still pass.
+        config.resumption = Resumption::disabled();
+        config
     }
 }
 

@@ -50,7 +50,7 @@ fn is_expired(cause: &Unreachable) -> bool {
     matches!(cause, Unreachable::Handshake(error) if error.is_expired())
 }
 
-/// Whether a trusted CA has signed the member's certificate, but its chain breaks a rule.
+/// Whether the chain of the member's certificate breaks a rule.
 pub(super) fn is_refused(cause: &Unreachable) -> bool {
     matches!(cause, Unreachable::Handshake(error) if error.refusal().is_some())
 }
@@ -220,6 +220,8 @@ fn silence(member: u64, members: &[Member], reason: &SilentMember<'_>) -> Findin
         (Problem::ExpiredCertificate, RENEW)
     } else if reason.failed_with(is_refused) {
         (Problem::RefusedCertificate, REISSUE)
+    } else if reason.failed_with(|cause| matches!(cause, Unreachable::Handshake(_))) {
+        (Problem::SilentMember, "The member runs, but TLS fails. Correct its certificate file, or --cacert")
     } else if reason.failed_with(is_timeout) {
         (
             Problem::SilentMember,

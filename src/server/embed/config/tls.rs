@@ -391,6 +391,7 @@ impl MemberTls {
             server_authorities: None,
             trusts_any_server: false,
             names_users: client_cert_auth,
+            has_peers: false,
         };
         let Some(files) = files("", cert_file, key_file, trusted_ca_file, client_cert_auth)? else {
             return Ok(None);
@@ -424,6 +425,7 @@ impl MemberTls {
             revocation_list: self.peer_crl_file.clone(),
             client_pair,
             names_users: false,
+            has_peers: true,
             server_authorities,
             trusts_any_server: self.peer_auto_tls,
         };

@@ -14,6 +14,12 @@ use super::{Flaw, Purpose, Refusal};
 /// The object identifier of the Common Name, 2.5.4.3.
 const COMMON_NAME: &[u8] = &[0x55, 4, 3];
 
+/// Formatting a larger subject can take long, and a stranger chooses it.
+const LABELLED_BYTES_MAX: usize = 1024;
+
+/// The tag of the version, which the first version lacks.
+const VERSION: u8 = 0xa0;
+
 /// The type and the value of one attribute of a distinguished name.
 pub(super) type Attribute<'a> = (&'a [u8], Element<'a>);
 
@@ -57,6 +63,11 @@ impl<'a> Certificate<'a> {
         self.subject() == self.issuer()
     }
 
+    /// The serial number, as revocation lists have it.
+    pub(crate) fn serial(&self) -> Vec<u8> {
+        self.fields.serial.to_bytes_be()
+    }
+
     /// The encoded public key with its algorithm.
     pub(crate) fn key_info(&self) -> &'a [u8] {
         self.fields.tbs_certificate.subject_pki.raw
@@ -71,11 +82,14 @@ impl<'a> Certificate<'a> {
 
     /// The subject as a message shows it.
     pub(crate) fn label(&self) -> String {
+        if self.subject().len() > LABELLED_BYTES_MAX {
+            return "with a huge subject".to_owned();
+        }
         quoted(&self.fields.subject().to_string())
     }
 
     pub(super) fn refusal(&self, is_issuer: bool, flaw: Flaw) -> Refusal {
-        Refusal { subject: self.label(), is_issuer, flaw }
+        Refusal { subject: self.label(), is_issuer, is_signed: false, flaw }
     }
 
     pub(super) fn has_extensions_version(&self) -> bool {
@@ -112,20 +126,18 @@ impl<'a> Certificate<'a> {
     /// Checks that this certificate was signed with `key`.
     pub(super) fn check_signature(&self, key: &PublicKey<'_>) -> Result<(), Flaw> {
         let signed = &self.fields.tbs_certificate;
-        let signature = &self.fields.signature_value;
-        // Only the inner copy of the algorithm is signed.
-        if signed.signature != self.fields.signature_algorithm || signature.unused_bits != 0 {
+        // `x509-parser` ignores some tags, and what follows the signature.
+        let [content, outer_algorithm, bits] = der::single(self.der)?.fields()?[..] else {
+            return Err(Flaw::Malformed);
+        };
+        let mut fields = content.fields()?;
+        der::optional(&mut fields, VERSION);
+        // Only the copy of the algorithm after the serial number is signed.
+        if fields.get(1) != Some(&outer_algorithm) {
             return Err(Flaw::Malformed);
         }
-        // `x509-parser` ignores what follows the signature.
-        if der::single(self.der)?.fields()?.len() != 3 {
-            return Err(Flaw::Malformed);
-        }
+        let [0, signature @ ..] = bits.of_type(der::BIT_STRING)? else { return Err(Flaw::Malformed) };
         let method = Method::of_certificate(&signed.signature)?;
-        if key.has_signed(method, signed.as_ref(), &signature.data) {
-            Ok(())
-        } else {
-            Err(Flaw::BadSignature)
-        }
+        if key.has_signed(method, signed.as_ref(), signature) { Ok(()) } else { Err(Flaw::BadSignature) }
     }
 }

@@ -15,6 +15,8 @@ use super::{Certificate, Flaw, Purpose, Refusal, policies};
 
 // A stranger chooses the certificates, so the work for one handshake is bounded. Go checks as many signatures.
 const SIGNATURES_MAX: usize = 100;
+const OFFERED_MAX: usize = 100;
+const CHAIN_LENGTH_MAX: usize = 16;
 const PARTIAL_CHAINS_MAX: usize = 1_000;
 const NAME_COMPARISONS_MAX: usize = 250_000;
 
@@ -66,7 +68,9 @@ impl Authorities {
         now: UnixTime,
     ) -> Result<(), Refusal> {
         let leaf = Certificate::parse(own)?;
-        leaf.check_dates(now).map_err(|flaw| leaf.refusal(false, flaw))?;
+        if offered.len() > OFFERED_MAX {
+            return Err(leaf.refusal(false, Flaw::TooComplex));
+        }
         let mut search =
             Search { purpose, now, signatures_left: SIGNATURES_MAX, comparisons_left: NAME_COMPARISONS_MAX };
         if self.named(leaf.subject()).iter().any(|trusted| **trusted == *own) {
@@ -109,6 +113,7 @@ impl Search {
         let mut best = leaf.refusal(false, Flaw::UnknownIssuer);
         let mut partial_chains = VecDeque::from([vec![leaf]]);
         let mut chains_left = PARTIAL_CHAINS_MAX;
+        let mut is_complete = true;
         while let Some(partial) = partial_chains.pop_front() {
             let issuer = partial.last().expect("a chain begins with its leaf").issuer();
             for der in authorities.named(issuer) {
@@ -116,7 +121,9 @@ impl Search {
                 let chain = [&partial[..], &[&trusted]].concat();
                 match self.check_signatures(&chain).and_then(|()| self.check_rules(&chain)) {
                     Ok(()) => return Ok(()),
-                    Err(refusal) if best.flaw.is_foreign() => best = refusal,
+                    Err(refusal) if best.flaw.is_foreign() || (refusal.is_signed && !best.is_signed) => {
+                        best = refusal
+                    }
                     Err(_) => {}
                 }
                 if self.signatures_left == 0 {
@@ -124,12 +131,15 @@ impl Search {
                 }
             }
             for next in offered.iter().filter(|next| next.subject() == issuer && !is_in(next, &partial)) {
-                let Some(left) = chains_left.checked_sub(1) else { break };
-                chains_left = left;
+                // A complete chain has the trusted CA too.
+                if partial.len() + 2 > CHAIN_LENGTH_MAX || spend(&mut chains_left, 1).is_err() {
+                    is_complete = false;
+                    break;
+                }
                 partial_chains.push_back([&partial[..], &[next]].concat());
             }
         }
-        Err(if chains_left == 0 { exhausted(leaf, best) } else { best })
+        Err(if is_complete { best } else { exhausted(leaf, best) })
     }
 
     /// Begins at the trusted CA, so that no key of a stranger is ever used.
@@ -144,6 +154,10 @@ impl Search {
 
     /// Checks a chain that leads from the leaf to a trusted certificate, except for its signatures.
     fn check_rules(&mut self, chain: &[&Certificate<'_>]) -> Result<(), Refusal> {
+        self.check_links(chain).map_err(|refusal| Refusal { is_signed: true, ..refusal })
+    }
+
+    fn check_links(&mut self, chain: &[&Certificate<'_>]) -> Result<(), Refusal> {
         let mut links = Vec::new();
         for (position, certificate) in chain.iter().enumerate() {
             let is_trusted = position + 1 == chain.len();

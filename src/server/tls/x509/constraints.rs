@@ -1,9 +1,9 @@
 //! Name constraints: the names that a CA may certify (RFC 5280 §4.2.1.10).
 //!
 //! As in Go, a domain includes its subdomains in all three forms that have one: DNS names, email addresses and URIs.
-//! Go ignores a constraint on the subject unless it is critical. dkv enforces it, because the subject names the user.
+//! Go ignores a constraint on the subject unless it is critical. dkv enforces it, as the RFC demands.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use super::Flaw;
 use super::certificate::{Attribute, name_parts};
@@ -13,6 +13,9 @@ use super::hosts::{describe, ip_address};
 
 /// The tag of a subtree's minimum, which must be zero.
 const MINIMUM: u8 = 0x80;
+
+/// The tags of the remaining forms of a name: otherName, x400Address, ediPartyName and registeredID.
+const OTHER_FORMS: [u8; 4] = [0xa0, 0xa3, 0xa5, 0x88];
 
 /// The name constraints of one CA. A subtree has the same forms as a name.
 pub(super) struct Constraints<'a> {
@@ -96,7 +99,7 @@ fn is_valid_subtree(base: Element<'_>) -> bool {
         (DNS | EMAIL | URI, Err(_)) => false,
         (IP, _) => is_network(base.content),
         (DIRECTORY, _) => name_parts(base.content).is_ok(),
-        _ => true,
+        (tag, _) => OTHER_FORMS.contains(&tag),
     }
 }
 
@@ -152,7 +155,8 @@ impl<'a> Name<'a> {
                 }
                 None => is_in_domain(domain, &text),
             },
-            Name::Address(address) => is_in_network(address, subtree),
+            // An IPv4 address in the spelling of IPv6 names an IPv4 host, so no range of IPv6 may permit it.
+            Name::Address(address) => mapped_ipv4(address).is_none() && is_in_network(address, subtree),
             Name::Directory(parts) => {
                 let prefix = name_parts(subtree).expect("the subtree was checked when it was read");
                 prefix.len() <= parts.len()
@@ -175,11 +179,9 @@ impl<'a> Name<'a> {
                     _ => false,
                 }
             }
-            // An IPv4 address and its spelling in IPv6 name the same host.
-            Name::Address(address) => match ip_address(address).map(|address| address.to_canonical()) {
-                Some(IpAddr::V4(address)) => is_in_network(&address.octets(), subtree),
-                _ => false,
-            },
+            Name::Address(address) => {
+                mapped_ipv4(address).is_some_and(|address| is_in_network(&address.octets(), subtree))
+            }
             Name::Mailbox(..) | Name::Directory(_) => false,
         }
     }
@@ -195,6 +197,11 @@ fn is_in_domain(domain: &str, subtree: &str) -> bool {
     let domain = domain.to_ascii_lowercase();
     let Some(front) = domain.strip_suffix(&subtree.to_ascii_lowercase()) else { return false };
     subtree.is_empty() || subtree.starts_with('.') || front.is_empty() || front.ends_with('.')
+}
+
+fn mapped_ipv4(address: &[u8]) -> Option<Ipv4Addr> {
+    let IpAddr::V6(address) = ip_address(address)? else { return None };
+    address.to_ipv4_mapped()
 }
 
 fn is_in_network(address: &[u8], subtree: &[u8]) -> bool {
@@ -237,7 +244,9 @@ fn includes(part: &[Attribute<'_>], attributes: &[Attribute<'_>]) -> bool {
 }
 
 /// Text is compared without regard to its encoding, its case and runs of spaces (RFC 5280 §7.1).
-fn is_same_attribute((kind, value): Attribute<'_>, (other_kind, other_value): Attribute<'_>) -> bool {
+fn is_same_attribute(one: Attribute<'_>, other: Attribute<'_>) -> bool {
+    let (kind, value) = one;
+    let (other_kind, other_value) = other;
     if kind != other_kind {
         return false;
     }

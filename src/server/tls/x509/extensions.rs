@@ -59,6 +59,9 @@ impl fmt::Display for Purpose {
     }
 }
 
+/// An issuer's policy, and a subject's policy that stands for it.
+pub(super) type PolicyMapping<'a> = (&'a [u8], &'a [u8]);
+
 /// The extensions of one certificate. The default is that of a certificate without any.
 #[derive(Default)]
 pub(super) struct Extensions<'a> {
@@ -73,8 +76,7 @@ pub(super) struct Extensions<'a> {
     /// The encoded name constraints, and whether they are critical.
     pub(super) name_constraints: Option<(&'a [u8], bool)>,
     pub(super) policies: BTreeSet<&'a [u8]>,
-    /// Pairs of an issuer's policy and a subject's policy that stands for it.
-    pub(super) policy_mappings: Vec<(&'a [u8], &'a [u8])>,
+    pub(super) policy_mappings: Vec<PolicyMapping<'a>>,
     // After how many further certificates each of these restrictions begins.
     pub(super) require_policy: Option<usize>,
     pub(super) inhibit_mapping: Option<usize>,
@@ -194,7 +196,7 @@ fn policies(value: &[u8]) -> Result<BTreeSet<&[u8]>, Flaw> {
     Ok(policies)
 }
 
-fn policy_mappings(value: &[u8]) -> Result<Vec<(&[u8], &[u8])>, Flaw> {
+fn policy_mappings(value: &[u8]) -> Result<Vec<PolicyMapping<'_>>, Flaw> {
     let mut mappings = Vec::new();
     for mapping in der::single(value)?.fields()? {
         let [of_issuer, of_subject] = mapping.fields()?[..] else { return Err(Flaw::Malformed) };

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use super::extensions::Extensions;
+use super::extensions::{Extensions, PolicyMapping};
 
 /// The object identifier of anyPolicy, 2.5.29.32.0.
 const ANY_POLICY: &[u8] = &[0x55, 29, 32, 0];
@@ -64,7 +64,7 @@ impl<'a> Validation<'a> {
     }
 
     /// Replaces the policies that a CA maps to others (§6.1.4 a and b). Returns whether the mappings are valid.
-    fn map(&mut self, mappings: &[(&'a [u8], &'a [u8])]) -> bool {
+    fn map(&mut self, mappings: &[PolicyMapping<'a>]) -> bool {
         let Some(expected) = &mut self.expected else { return true };
         let valid = expected.clone();
         for (of_issuer, _) in mappings {

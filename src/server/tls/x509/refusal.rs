@@ -58,7 +58,8 @@ impl Flaw {
         match self {
             Flaw::Malformed => "Issue the certificate again, for example with `dkv cert`",
             Flaw::UnknownIssuer | Flaw::BadSignature => {
-                "Issue the certificate from the trusted CA, or add its CA to the trusted CA file"
+                "Issue the certificate from the trusted CA, or add its CA to the trusted CA file. If an intermediate CA has \
+                 signed it, append that CA to the certificate's file"
             }
             Flaw::Expired(_) | Flaw::NotYetValid(_) => RENEW,
             Flaw::UnknownExtension(_) => "Issue it again, and do not mark that extension as critical",
@@ -95,7 +96,7 @@ impl Flaw {
         }
     }
 
-    /// Whether no trusted CA has signed the certificate. Its content then proves nothing.
+    /// Whether the certificate is from another CA than the trusted ones.
     pub(crate) fn is_foreign(&self) -> bool {
         matches!(self, Flaw::UnknownIssuer | Flaw::BadSignature)
     }
@@ -109,20 +110,37 @@ pub(crate) struct Refusal {
     pub(super) subject: String,
     /// Whether the flaw is in a CA, and not in the other end's own certificate.
     pub(super) is_issuer: bool,
+    /// Whether the chain has valid signatures from a trusted certificate. Otherwise anybody can have made it.
+    pub(crate) is_signed: bool,
     pub(crate) flaw: Flaw,
 }
 
 /// rustls prints a verifier's error in this form, and QUIC keeps only that text.
 impl fmt::Debug for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{self}. {}", self.flaw.remedy())
+        write!(f, "{self}. {}", self.remedy())
     }
 }
 
 impl Refusal {
     /// The refusal of bytes that are no certificate.
     pub(super) fn unreadable() -> Refusal {
-        Refusal { subject: "of the remote end".to_owned(), is_issuer: false, flaw: Flaw::Malformed }
+        Refusal {
+            subject: "of the remote end".to_owned(),
+            is_issuer: false,
+            is_signed: false,
+            flaw: Flaw::Malformed,
+        }
+    }
+
+    pub(crate) fn remedy(&self) -> &'static str {
+        match self.flaw {
+            Flaw::Expired(_) | Flaw::NotYetValid(_) if self.is_issuer => {
+                "Renew that CA with the same name and key, or correct the clock"
+            }
+            Flaw::WrongPurpose(_) if self.is_issuer => "Use a CA that allows this usage",
+            _ => self.flaw.remedy(),
+        }
     }
 
     /// The refusal that has caused an error of rustls, unless rustls has its own variant for it.

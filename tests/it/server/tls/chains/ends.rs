@@ -97,6 +97,7 @@ impl Server {
         let credentials = Credentials::load(files, &[]).expect("the key belongs to the certificate");
         let exchange = async {
             let socket = TcpStream::connect(&self.address).await?;
+            socket.set_nodelay(true)?;
             let mut stream = credentials.connect(&self.address, socket).await?;
             stream.write_all(b"GET /version HTTP/1.1\r\nHost: server\r\n\r\n").await?;
             stream.flush().await?;

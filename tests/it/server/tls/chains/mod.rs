@@ -24,15 +24,18 @@ enum Expected {
     OnlyEtcd(&'static str),
     /// The chain is valid by RFC 5280, and dkv has always accepted it.
     OnlyDkv,
+    /// dkv accepts it. The verdict of etcd depends on the settings with which Go has built it.
+    SomeEtcd,
 }
 
 impl Expected {
-    fn by(self, product: Product) -> bool {
+    fn allows(self, product: Product, is_accepted: bool) -> bool {
         match self {
-            Expected::Accepted => true,
-            Expected::Refused => false,
-            Expected::OnlyEtcd(_) => product == Product::Etcd,
-            Expected::OnlyDkv => product == Product::Dkv,
+            Expected::Accepted => is_accepted,
+            Expected::Refused => !is_accepted,
+            Expected::OnlyEtcd(_) => is_accepted == (product == Product::Etcd),
+            Expected::OnlyDkv => is_accepted == (product == Product::Dkv),
+            Expected::SomeEtcd => is_accepted || product == Product::Etcd,
         }
     }
 }
@@ -71,7 +74,7 @@ fn check_as_clients(name: &str, cases: &[Case], flags: &[&str]) {
         let mut server = Server::start(product, name, cases.iter().map(|case| &case.chain), flags);
         for case in cases {
             let Some(expected) = case.as_client else { continue };
-            if server.serves(&case.chain) != expected.by(product) {
+            if !expected.allows(product, server.serves(&case.chain)) {
                 wrong.push(format!("{product:?}: {} should be {expected:?}", case.name));
             }
         }
@@ -90,7 +93,7 @@ fn check_as_servers(name: &str, cases: &[Case]) {
             let verdict = trusts_server(product, scratch.path(), &case.chain, case.host);
             let is_right = match (expected, &verdict) {
                 (Expected::OnlyEtcd(remedy), Err(error)) => product == Product::Dkv && error.contains(remedy),
-                _ => verdict.is_ok() == expected.by(product),
+                _ => expected.allows(product, verdict.is_ok()),
             };
             if !is_right {
                 wrong.push(format!("{product:?}: {} should be {expected:?}, but is {verdict:?}", case.name));

@@ -1,6 +1,6 @@
 //! One case for each rule of a chain, on both sides of that rule.
 
-use super::Expected::{Accepted, OnlyDkv, OnlyEtcd, Refused};
+use super::Expected::{Accepted, OnlyDkv, OnlyEtcd, Refused, SomeEtcd};
 use super::draft::{
     ANY_POLICY, ANY_PURPOSE, CLIENT_AUTH, CODE_SIGNING, Chain, DIGITAL_SIGNATURE, Draft, SERVER_AUTH,
     element, name, oid, sequence,
@@ -47,7 +47,8 @@ impl Cases {
 
     fn dates_and_roles(&mut self) {
         self.line("a plain chain", Accepted, &[ca(), leaf()]);
-        self.line("ten CAs", Accepted, &[vec![ca(); 10], vec![leaf()]].concat());
+        self.line("15 CAs", Accepted, &[vec![ca(); 15], vec![leaf()]].concat());
+        self.line("16 CAs", OnlyEtcd("Send only the certificates"), &[vec![ca(); 16], vec![leaf()]].concat());
         self.line("an expired leaf", Refused, &[ca(), leaf().years(2020, 2021)]);
         self.line("a future leaf", Refused, &[ca(), leaf().years(2100, 2120)]);
         self.issuer("an expired CA", Refused, ca().years(2020, 2021), leaf());
@@ -114,10 +115,27 @@ impl Cases {
         let issued = own.issue(Some(&new_key));
         self.chain("a CA that has changed its key", Accepted, Chain::new(&[&current], &[&issued, &new_key]));
 
-        let outer = ca().subject(name("", "untrusted root")).issue(None);
-        let inner = ca().subject(name("", "trusted intermediate")).issue(Some(&outer));
+        let outer_root = ca().subject(name("", "untrusted root")).issue(None);
+        let inner = ca().subject(name("", "trusted intermediate")).issue(Some(&outer_root));
         self.chain("a trusted intermediate", Accepted, Chain::new(&[&inner], &[&own.issue(Some(&inner))]));
-        self.chain("its untrusted root", Refused, Chain::new(&[&inner], &[&own.issue(Some(&outer)), &outer]));
+        self.chain(
+            "its untrusted root",
+            Refused,
+            Chain::new(&[&inner], &[&own.issue(Some(&outer_root)), &outer_root]),
+        );
+
+        let mut retagged = own.issue(Some(&root));
+        let algorithm = oid("1.2.840.10045.4.3.2");
+        let outer = retagged.der.windows(algorithm.len()).rposition(|bytes| bytes == algorithm);
+        retagged.der[outer.expect("the certificate names its algorithm")] = 0x04;
+        self.chain("another tag outside the signature", Refused, Chain::new(&[&root], &[&retagged]));
+        let direct = own.issue(Some(&root));
+        let presented = [vec![&direct], vec![&outer_root; 101]].concat();
+        self.chain(
+            "101 needless CAs",
+            OnlyEtcd("Send only the certificates"),
+            Chain::new(&[&root], &presented),
+        );
 
         // These could be put in a huge number of orders, and none leads to a trusted CA.
         let namesakes = Vec::from_iter((0..40).map(|_| top.issue(None)));
@@ -163,7 +181,7 @@ impl Cases {
             self.line(&format!("a malformed {identifier}"), Refused, &[ca(), malformed, leaf()]);
         }
         self.line("a name that is not ASCII", Refused, &[ca(), named("dns:\u{e4}.example")]);
-        self.line("a negative serial number", OnlyDkv, &[ca(), Draft { serial: 0x80, ..leaf() }]);
+        self.line("a negative serial number", SomeEtcd, &[ca(), Draft { serial: 0x80, ..leaf() }]);
         let unreadable = leaf().with("1.3.6.1.5.5.7.1.1", element(0x04, b"text"));
         self.line("a malformed extension that no rule reads", OnlyDkv, &[ca(), unreadable]);
         self.line(
@@ -219,6 +237,7 @@ impl Cases {
             (Refused, &[loopback], &[], "ip:10.0.0.1"),
             (Refused, &[loopback], &[], "ip:::1"),
             (Refused, &[], &["ip:10.0.0.0/255.0.0.0"], "ip:10.0.0.1"),
+            (Refused, &[loopback, "ip:::/::"], &[], "ip:::ffff:10.0.0.1"),
             (Accepted, &[], &["ip:::/::"], "ip:10.0.0.1"),
             (Refused, &["dns:corp.example"], &["dns:a.corp.example"], "dns:*.corp.example"),
             (Refused, &[], &["dns:corp.example"], "dns:a.corp.example."),
@@ -249,6 +268,9 @@ impl Cases {
         self.line("no subtrees", Refused, &[ca(), ca().subtrees(&[], &[]), leaf()]);
         let damaged = ca().with(NAME_CONSTRAINTS, sequence(&[element(0xa1, &oid(GOLD))]));
         self.line("a damaged list of subtrees", Refused, &[ca(), damaged, leaf()]);
+        let explicit = sequence(&[element(0xa2, &element(0x16, b"corp.example"))]);
+        let explicit = ca().with(NAME_CONSTRAINTS, sequence(&[element(0xa0, &explicit)])).critical();
+        self.line("a subtree with an invalid tag", Refused, &[ca(), explicit, named("dns:other.example")]);
         let bounded = sequence(&[element(0x82, b"corp.example"), element(0x81, &[1])]);
         let bounded = ca().with(NAME_CONSTRAINTS, sequence(&[element(0xa0, &bounded)]));
         self.line(

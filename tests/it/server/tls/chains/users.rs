@@ -12,8 +12,10 @@ use tokio::net::TcpListener;
 use super::draft::{Chain, Draft, SERVER_AUTH, element, name, oid, sequence};
 use super::ends::files;
 use crate::kit::peers::{three_ports, trio};
-use crate::kit::programs::program;
-use crate::kit::{Dkv, Member, dkv_path, free_address, free_port, initial_cluster, parse, printed};
+use crate::kit::programs::{has, program};
+use crate::kit::{
+    Dkv, Member, dkv_path, free_address, free_port, initial_cluster, output_with_input, parse, printed,
+};
 
 const SERVER_FLAGS: &str = "--cert-file member.crt --key-file member.key --trusted-ca-file member-ca.crt";
 
@@ -56,6 +58,16 @@ fn one_self_signed_certificate_serves_a_whole_cluster() {
 }
 
 #[test]
+fn a_peer_certificate_for_servers_only_gets_a_warning() {
+    let dkv = Dkv::new("chains-server-only");
+    write(&dkv, "peer", &Chain::of("peer", &[Draft::authority(), Draft::leaf().purposes(&[SERVER_AUTH])]));
+    let tls = "--peer-cert-file peer.crt --peer-key-file peer.key --peer-trusted-ca-file peer-ca.crt";
+    let _member = dkv.serve("a", &format!("{} {tls}", initial_cluster(&[("a", free_port())])), &[]);
+    dkv.await_log("a", "peer.crt: peers will refuse new connections");
+    assert_has(&doctor(&dkv, "--cacert peer-ca.crt peer.crt").0, &["doubtful-certificate", "clientAuth"]);
+}
+
+#[test]
 fn only_a_valid_ca_can_name_root() {
     let dkv = Dkv::new("chains-root");
     let authority = Draft::authority().subject(name("", "ca")).issue(None);
@@ -91,6 +103,28 @@ fn only_a_valid_ca_can_name_root() {
         let error = ask(client, "user list").expect_err(client);
         assert!(error.contains(cause) && !error.contains("client port"), "{error}");
         dkv.await_log("a", cause);
+    }
+}
+
+/// A resumed session would outlast the expiry of its certificate.
+#[test]
+fn a_port_that_checks_clients_resumes_no_session() {
+    if !has("openssl") {
+        return;
+    }
+    let dkv = Dkv::new("chains-sessions");
+    write(&dkv, "member", &Chain::of("member", &[Draft::authority(), Draft::leaf()]));
+    let member = dkv.serve("a", &format!("{} {SERVER_FLAGS}", initial_cluster(&[("a", free_port())])), &[]);
+    for version in ["-tls1_2", "-tls1_3"] {
+        let line = format!(
+            "s_client -connect {} {version} -cert member.crt -key member.key -ign_eof",
+            member.address
+        );
+        let mut client = program("openssl");
+        client.current_dir(dkv.path("")).args(line.split(' ')).args(["-sess_out", "session"]);
+        let shown = printed(&output_with_input(&mut client, b"GET /version HTTP/1.0\r\n\r\n"));
+        assert!(shown.contains("etcdserver"), "{shown}");
+        assert!(!dkv.path("session").exists(), "{version}: {shown}");
     }
 }
 
@@ -159,7 +193,8 @@ async fn the_doctor_names_the_certificates_that_an_upgrade_refuses() {
     let dkv = Dkv::new("chains-doctor-upgrade");
     write_invalid_files(&dkv);
     let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("the clock is set").as_secs() as i64;
-    let [start_of_2021, start_of_2120]: [i64; 2] = [1_609_459_200, 4_733_510_400];
+    let start_of_2021: i64 = 1_609_459_200;
+    let start_of_2120: i64 = 4_733_510_400;
     let listed = [
         ("member.crt", "certificate", start_of_2120),
         ("member-ca.crt", "ca", start_of_2021),
@@ -181,6 +216,29 @@ async fn the_doctor_names_the_certificates_that_an_upgrade_refuses() {
     let findings = tokio::task::spawn_blocking(move || assert_names_the_invalid_files(&dkv, &address));
     let findings = findings.await.expect("the doctor names the files");
     assert_has(&findings, &["doubtful-certificate", "cannot read", "elsewhere.crt, client.crt"]);
+}
+
+#[tokio::test]
+async fn the_doctor_does_not_follow_a_stranger() {
+    let dkv = Dkv::new("chains-doctor-stranger");
+    let authority = Draft::authority().subject(name("", "ca"));
+    let trusted = authority.issue(None);
+    // The chain is refused before any signature is checked.
+    let forged = authority.issue(None);
+    let own = Draft::leaf().subject(name("", "member")).issue(Some(&forged));
+    write(&dkv, "member", &Chain::new(&[&trusted], &[vec![&own], vec![&forged; 101]].concat()));
+    let status = json!({"version": "0.1.3", "certificates": [{"file": "bait", "kind": "ca", "expires_in_seconds": 0}]});
+    let credentials =
+        Credentials::load(files(&dkv.path(""), "member", None), &[]).expect("the files are valid");
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
+    let address = listener.local_addr().expect("it listens").to_string();
+    tokio::spawn(serve_json(listener, credentials, status.to_string()));
+
+    let findings =
+        tokio::task::spawn_blocking(move || doctor(&dkv, &format!("{address} --cacert member-ca.crt")).0);
+    let findings = findings.await.expect("the doctor runs");
+    assert_has(&findings, &["needs too many checks"]);
+    assert!(!findings.concat().contains("bait"), "{findings:?}");
 }
 
 /// `.ci/nightly upgrade` sets `DKV_OLD_RELEASE` to release 0.1.3. This build starts with the same files, and refuses clients.
