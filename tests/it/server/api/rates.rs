@@ -183,7 +183,7 @@ async fn an_unreadable_request_pays() {
     let member = Member::in_memory("");
     let connection = Connection::to(&member).await;
     limit(&member, "--bytes 1000");
-    let huge = RangeRequest { key: vec![0; 2 << 20].into(), ..RangeRequest::default() };
+    let huge = RangeRequest { key: vec![0; 2 << 20], ..RangeRequest::default() };
     assert_refused(connection.call::<()>(RANGE, huge).await, Code::InvalidArgument, "too large");
     assert_over_rate(get(&connection, "a").await);
 }
