@@ -290,7 +290,7 @@ fn a_link_uses_tls_and_checks_both_certificates() {
         &["--geo-trusted-ca-file", &format!("{own}/m.key")],
     );
     let (status, log) = started.err().expect("the file has no certificate");
-    assert!(status.code() == Some(2) && log.contains("no valid PEM certificate"), "{log}");
+    assert!(status.code() == Some(2) && log.contains("m.key holds a private key"), "{log}");
 }
 
 #[test]
