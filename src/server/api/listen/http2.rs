@@ -4,7 +4,9 @@
 //! [collect](crate::server::api::grpc::inbound) small frames. It also does not report an unanswered ping.
 
 use std::cell::RefCell;
+use std::error::Error;
 use std::future::{pending, poll_fn};
+use std::iter::successors;
 use std::pin::pin;
 use std::time::{Duration, SystemTime};
 
@@ -168,9 +170,12 @@ async fn send_body(mut body: Body, mut stream: SendStream<Bytes>) -> Result<(), 
             reset = poll_fn(|context| stream.poll_reset(context)) => return Err(reset?.into()),
         };
         let Some(frame) = frame else { return stream.send_data(Bytes::new(), true) };
-        let Ok(frame) = frame else {
-            stream.send_reset(Reason::INTERNAL_ERROR);
-            return Ok(());
+        let frame = match frame {
+            Ok(frame) => frame,
+            Err(error) => {
+                stream.send_reset(reset_reason(&error));
+                return Ok(());
+            }
         };
         let data = match frame.into_data() {
             Ok(data) => data,
@@ -185,6 +190,13 @@ async fn send_body(mut body: Body, mut stream: SendStream<Bytes>) -> Result<(), 
             return Ok(());
         }
     }
+}
+
+/// The reason that the error of a body names among its sources. Clients decide by it whether to repeat the call.
+fn reset_reason(error: &(dyn Error + 'static)) -> Reason {
+    let mut causes = successors(Some(error), |&error| error.source());
+    let named = causes.find_map(|cause| cause.downcast_ref::<h2::Error>());
+    named.and_then(h2::Error::reason).unwrap_or(Reason::INTERNAL_ERROR)
 }
 
 /// Waits until the stream may send a byte. To claim more would keep the connection's window from other calls.
