@@ -7,7 +7,7 @@ use std::ops::RangeInclusive;
 
 use dkv::host::admission::{Admission, Answer, Claim, Identity, Incarnation, LogPosition, Record};
 use dkv::machine::Level;
-use dkv::policy::handshakes::{Action, Callee, Demand, Greeting, Group, Role, accept, receiver};
+use dkv::policy::handshakes::{Action, Callee, Caller, Demand, Group, Role, accept, receiver};
 use dkv::raft::{MemberChange, NodeId};
 
 use super::choices::{Checked, Choices, Counted, at_once, count_found, for_all};
@@ -175,17 +175,17 @@ impl Scene {
             _ => {}
         }
         let fits_tls = self.who != Who::Uncertified || self.has(Bug::IgnoresTls);
-        let greeting = Greeting { fits_tls, to, versions, claim: &claim, holder: None };
+        let caller = Caller { fits_tls, to, versions, claim: &claim, holder: None };
         if callee.role != Role::Data {
-            return at_once(accept(callee, &self.first, None, &greeting)).ok().map(|_| callee);
+            return at_once(accept(callee, &self.first, None, &caller)).ok().map(|_| callee);
         }
 
         // Both replicas are new, so they have met no peer.
         let replica = |lineage, member| admission(lineage, member, &BTreeSet::new());
         let data = Running { level: Level::FIRST, admission: replica(3, CALLEE).0, removed: None };
         let holder = (self.release.names_holder && !self.has(Bug::IgnoresHolder)).then_some(&claim);
-        let greeting = Greeting { claim: &replica(4, claim.from).1, holder, ..greeting };
-        at_once(accept(callee, &data, Some(&self.first), &greeting)).ok().map(|_| callee)
+        let caller = Caller { claim: &replica(4, claim.from).1, holder, ..caller };
+        at_once(accept(callee, &data, Some(&self.first), &caller)).ok().map(|_| callee)
     }
 
     /// Whether a request that `admitter` has admitted reaches a handler.

@@ -77,9 +77,9 @@ pub struct Callee {
     pub role: Role,
 }
 
-/// What a caller presents in its handshake.
+/// A peer that calls, as its handshake describes it.
 #[derive(Clone, Debug)]
-pub struct Greeting<'a> {
+pub struct Caller<'a> {
     /// Whether it uses TLS as this member requires.
     pub fits_tls: bool,
     /// The group and the member that it means.
@@ -148,24 +148,24 @@ pub async fn accept<G: Group>(
     callee: Callee,
     group: &G,
     meta: Option<&G>,
-    greeting: &Greeting<'_>,
+    caller: &Caller<'_>,
 ) -> Result<(u16, Permit), Rejection> {
-    if !greeting.fits_tls {
+    if !caller.fits_tls {
         return Err(Rejection::Tls);
     }
-    if !callee.is_of(greeting.to.cluster) {
+    if !callee.is_of(caller.to.cluster) {
         return Err(Rejection::OtherCluster);
     }
-    if greeting.to.member != callee.identity.member {
+    if caller.to.member != callee.identity.member {
         return Err(Rejection::OtherMember);
     }
-    let version = common_version(&greeting.versions).ok_or(Rejection::NoCommonVersion)?;
+    let version = common_version(&caller.versions).ok_or(Rejection::NoCommonVersion)?;
     check_level(version, group)?;
     if callee.role == Role::Data {
-        check_holder(meta.ok_or(Rejection::Stopping)?, version, greeting.holder).await?;
+        check_holder(meta.ok_or(Rejection::Stopping)?, version, caller.holder).await?;
     }
 
-    match group.answer(greeting.claim).await.ok_or(Rejection::Stopping)? {
+    match group.answer(caller.claim).await.ok_or(Rejection::Stopping)? {
         Answer::Accepted(permit) => Ok((version, permit)),
         Answer::Stranger => Err(Rejection::OtherCluster),
         Answer::WrongReceiver => Err(Rejection::WrongReceiver),

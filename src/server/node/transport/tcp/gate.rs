@@ -129,7 +129,7 @@ impl Gate {
     }
 
     async fn decide(&self, Greeting { hello, versions, tls }: &Greeting) -> Result<(u16, Permit), Rejection> {
-        let presented = handshakes::Greeting {
+        let caller = handshakes::Caller {
             fits_tls: tls.is_ok(),
             to: Identity { cluster: hello.cluster, member: hello.to },
             versions: versions.clone(),
@@ -139,7 +139,7 @@ impl Gate {
         let group = Running { client: &self.client, admission: &self.admission };
         let first = self.first.as_ref().and_then(Weak::upgrade);
         let meta = first.as_ref().map(|first| Running { client: &first.client, admission: &first.admission });
-        handshakes::accept(self.callee, &group, meta.as_ref(), &presented).await
+        handshakes::accept(self.callee, &group, meta.as_ref(), &caller).await
     }
 
     /// The verdict for a caller that is not accepted. Logs the rejections that an operator must know of.
