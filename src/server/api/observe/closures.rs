@@ -80,7 +80,7 @@ impl Closures {
         }
     }
 
-    /// Reports a new connection for which there is no room.
+    /// Reports a new connection that the limit on connections refuses.
     pub(crate) fn report_rejection(&self, ends: Option<Ends>, cause: &dyn Display, remedy: &'static str) {
         self.0[Closure::ConnectionLimit as usize].add(1);
         if let Some((client, more)) = refusals::admit_line(ends, remedy) {

@@ -110,7 +110,7 @@ pub(crate) struct Refusal {
     pub(super) subject: String,
     /// Whether the flaw is in a CA, and not in the other end's own certificate.
     pub(super) is_issuer: bool,
-    /// Whether the chain has valid signatures from a trusted certificate. Otherwise anybody can have made it.
+    /// Whether the chain has valid signatures from a trusted certificate. If not, its contents prove nothing.
     pub(crate) is_signed: bool,
     pub(crate) flaw: Flaw,
 }
