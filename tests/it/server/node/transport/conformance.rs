@@ -252,8 +252,8 @@ async fn a_membership_change_is_forwarded(cluster: &Cluster, kind: Kind) {
     }
 }
 
-/// Writes one key after another at a random member, and reads each at another one. The first writer also changes which
-/// links are cut. Returns the keys that were acknowledged.
+/// Writes one key after another at a random member, and reads each at another one. The first writer of a round also
+/// changes which links are cut. Returns the keys that were acknowledged.
 async fn write_between_cuts(writer: u64, clients: Vec<Client>, faults: Faults) -> Vec<String> {
     let mut random = Random::new(writer);
     let mut written = Vec::new();
@@ -268,7 +268,7 @@ async fn write_between_cuts(writer: u64, clients: Vec<Client>, faults: Faults) -
             }
             written.push(key);
         }
-        if writer == 0 && number % 5 == 4 {
+        if writer.is_multiple_of(WRITERS) && number % 5 == 4 {
             faults.heal();
             let alone = NodeId(random.below(MEMBERS));
             for other in (0..MEMBERS).map(NodeId).filter(|other| *other != alone) {
@@ -283,16 +283,24 @@ async fn write_between_cuts(writer: u64, clients: Vec<Client>, faults: Faults) -
     written
 }
 
+/// How many writes succeed depends on how long the elections take. So new writers follow until enough writes are
+/// acknowledged for the check to mean something.
 async fn acknowledged_writes_survive_cuts(cluster: &Cluster) {
     let spawn = |writer| {
         tokio::spawn(write_between_cuts(writer, cluster.clients().cloned().collect(), cluster.faults.clone()))
     };
+    let mut writers = 0..;
     let mut written = Vec::new();
-    for writer in (0..WRITERS).map(spawn).collect::<Vec<_>>() {
-        written.extend(writer.await.expect("the writer does not panic"));
-    }
+    eventually_async("enough writes are acknowledged between the cuts", async || {
+        let round: Vec<_> = writers.by_ref().take(WRITERS as usize).map(spawn).collect();
+        for writer in round {
+            written.extend(writer.await.expect("the writer does not panic"));
+        }
+        let is_enough = written.len() as u64 > WRITERS * WRITES_EACH / 2;
+        is_enough.then_some(()).ok_or_else(|| format!("only {} were written", written.len()))
+    })
+    .await;
     cluster.faults.heal();
-    assert!(written.len() as u64 > WRITERS * WRITES_EACH / 2, "only {} were written", written.len());
     cluster.assert_replicated(&written).await;
 }
 
