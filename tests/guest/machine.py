@@ -87,13 +87,15 @@ class Command:
 
 
 class Guest:
-    """Only the data disk keeps its contents from one boot to the next. Call `host.isolate` first."""
+    """Only the data disk, if there is one, keeps its contents from one boot to the next. Call `host.isolate` first."""
 
-    def __init__(self, image: Image, disk: Disk, console: Path, memory_mib: int = 768) -> None:
+    def __init__(self, image: Image, disk: Disk | None, console: Path, memory_mib: int = 768) -> None:
         self.image = image
         self.disk = disk
         self.console = console
         self.memory_mib = memory_mib
+        # A guest yields to the machine's other work, unless its test has deadlines.
+        self.niceness = 10
         # The commands since the last boot.
         self.commands: list[Command] = []
         self._qemu: subprocess.Popen[bytes] | None = None
@@ -135,14 +137,22 @@ class Guest:
             ("-append", " ".join(KERNEL_FLAGS)),
             ("-drive", f"id=root,if=none,format=raw,snapshot=on,file={self.image.root}"),
             ("-device", "virtio-blk-pci,drive=root"),
-            # In this mode, the guest sees a write cache, and QEMU passes each flush on.
-            ("-drive", f"id=data,if=none,format=raw,cache=writeback,file=nbd:unix:{self.disk.address}"),
-            ("-device", "virtio-blk-pci,drive=data,discard=off,write-zeroes=off"),
+            *self._data_disk_options(),
             ("-netdev", f"tap,id=net,ifname={TAP},script=no,downscript=no"),
             ("-device", "virtio-net-pci,netdev=net,romfile="),
         ]
         words = [word for option in options for word in option]
-        return ["nice", *program("usr/bin/qemu-system-x86_64"), "-nodefaults", "-no-user-config", "-no-reboot", *words]
+        qemu = [*program("usr/bin/qemu-system-x86_64"), "-nodefaults", "-no-user-config", "-no-reboot", *words]
+        return ["nice", "-n", str(self.niceness), *qemu]
+
+    def _data_disk_options(self) -> list[tuple[str, str]]:
+        if self.disk is None:
+            return []
+        return [
+            # In this mode, the guest sees a write cache, and QEMU passes each flush on.
+            ("-drive", f"id=data,if=none,format=raw,cache=writeback,file=nbd:unix:{self.disk.address}"),
+            ("-device", "virtio-blk-pci,drive=data,discard=off,write-zeroes=off"),
+        ]
 
     def start(self, text: str) -> Command:
         command = Command(text)
@@ -159,7 +169,8 @@ class Guest:
 
     def cut(self) -> None:
         """Ends the guest without a shutdown. `Disk.lose_cache` must follow before the next boot."""
-        self.disk.fail()
+        if self.disk is not None:
+            self.disk.fail()
         if self._qemu is not None:
             self._qemu.kill()
             self._qemu.wait()
