@@ -1,7 +1,7 @@
-//! Measures dkv beside etcd on slow disks, on a thin link and in little memory.
+//! Measures dkv beside etcd on slow disks and on a thin link.
 //!
 //! ```sh
-//! cargo bench --profile dev --bench slow -- DKV disks link memory
+//! cargo bench --profile dev --bench slow -- DKV disks link
 //! cargo bench --profile dev --bench slow -- DKV link --runs 30
 //! ```
 //!
@@ -13,7 +13,6 @@ mod disks;
 mod link;
 #[path = "../members.rs"]
 mod members;
-mod memory;
 
 /// The HTTP client of the tests.
 #[path = "../../it/kit"]
@@ -44,7 +43,7 @@ const OWN_NETWORK: &str = "SLOW_BENCH_OWN_NETWORK";
 const SYNC_TIMES: [Duration; 3] =
     [Duration::from_millis(500), Duration::from_secs(2), Duration::from_secs(5)];
 
-/// Measures dkv beside etcd on slow disks, on a thin link and in little memory.
+/// Measures dkv beside etcd on slow disks and on a thin link.
 #[derive(Parser)]
 struct Options {
     /// A release build.
@@ -60,15 +59,6 @@ struct Options {
     /// How many of those runs go at once. Each has its own link, but they share the processors and the disk.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=16))]
     jobs: u16,
-    /// The memory limits, in MiB.
-    #[arg(long, value_delimiter = ',', default_value = "256,512,2048")]
-    limits: Vec<usize>,
-    /// The stores that run in little memory.
-    #[arg(long, value_delimiter = ',', default_value = "memory,redb,fjall,etcd")]
-    stores: Vec<String>,
-    /// The size of the values that fill them.
-    #[arg(long, default_value_t = 2000)]
-    value_bytes: usize,
 }
 
 #[derive(Clone, Copy, ValueEnum)]
@@ -78,15 +68,14 @@ enum Part {
     /// One run of dkv for `link`, which prints its result as JSON.
     #[value(hide = true)]
     LinkRun,
-    Memory,
 }
 
 impl Options {
-    /// Starts a cluster of etcd if `system` is "etcd", and else of dkv with these flags.
-    fn start(&self, system: &str, dkv_flags: &str) -> Result<Cluster> {
+    /// Starts a cluster of etcd if `system` is "etcd", and else of dkv.
+    fn start(&self, system: &str) -> Result<Cluster> {
         match system {
             "etcd" => Cluster::start("etcd", LARGE_QUOTA),
-            _ => Cluster::start(&self.dkv, &format!("serve {dkv_flags}")),
+            _ => Cluster::start(&self.dkv, "serve"),
         }
     }
 
@@ -117,7 +106,7 @@ impl Options {
             Part::Disks => {
                 for sync_time in SYNC_TIMES {
                     for system in ["dkv", "etcd"] {
-                        let result = disks::measure(self.start(system, "")?, sync_time, length)?;
+                        let result = disks::measure(self.start(system)?, sync_time, length)?;
                         println!("syncs of {} s, {system}: {result}", sync_time.as_secs_f64());
                     }
                 }
@@ -125,21 +114,11 @@ impl Options {
             Part::Link => {
                 let runs = self.repeat_on_link()?;
                 println!("40 Mbit/s, dkv, {} runs: {}", runs.len(), link::summary(&runs));
-                println!("40 Mbit/s, etcd: {}", link::measure(self.start("etcd", "")?, length)?);
+                println!("40 Mbit/s, etcd: {}", link::measure(self.start("etcd")?, length)?);
             }
             Part::LinkRun => {
-                let outcome = link::measure(self.start("dkv", "")?, length)?;
+                let outcome = link::measure(self.start("dkv")?, length)?;
                 println!("{}", serde_json::to_string(&outcome)?);
-            }
-            Part::Memory => {
-                for limit in &self.limits {
-                    for store in &self.stores {
-                        let cluster =
-                            self.start(store, &format!("--engine={store} --memory-limit={limit}MiB"))?;
-                        let result = memory::measure(cluster, limit << 20, self.value_bytes)?;
-                        println!("{limit} MiB, {store}: {result}");
-                    }
-                }
             }
         }
         Ok(())

@@ -1,0 +1,152 @@
+"""Loads of replies and events that their clients do not read."""
+
+import asyncio
+import base64
+import json
+import math
+from collections.abc import Sequence
+
+import messages
+from http2 import Call, Connection, framed
+from trial import Trial, until
+from wire import Outcome, Wire
+
+from . import shares
+from .keys import Keys, write
+from .shares import FACTOR
+
+CLIENTS = 420
+VALUE_BYTES = 2000
+# Linux lets a socket's unsent bytes grow to 4 MiB.
+OWED_BYTES_MIN = 4 << 20
+# More than a refusal takes.
+BEGUN_BYTES = 4096
+
+
+def owed_keys(name: str, readers: int) -> Keys:
+    """Returns so many keys that the member owes its readers at least ten times the share."""
+    owed_bytes = max(OWED_BYTES_MIN, FACTOR * shares.UNSENT_BYTES / readers)
+    return Keys(name, math.ceil(owed_bytes / VALUE_BYTES), VALUE_BYTES)
+
+
+def has_begun(wire: Wire) -> bool:
+    return len(wire.unread(BEGUN_BYTES)) == BEGUN_BYTES
+
+
+async def hold_stalled(trial: Trial, wires: Sequence[Wire]) -> None:
+    """A client that does not read can only see how much waits for it, and whether it was reset."""
+    await until("a reply begins", lambda: trial.is_together or any(map(has_begun, wires)))
+    await trial.hold()
+    for wire in wires:
+        if not wire.is_established():
+            trial.count(Outcome.CLOSED)
+        else:
+            trial.count(Outcome.ACCEPTED if has_begun(wire) else Outcome.REFUSED)
+
+
+async def stall_lists(trial: Trial, request: bytes) -> list[Connection]:
+    opened = await trial.connect(trial.clients(CLIENTS))
+    for connection in opened:
+        connection.stop_reading()
+        connection.request(messages.RANGE, request)
+    await hold_stalled(trial, opened)
+    return opened
+
+
+async def sorted_ranges(trial: Trial) -> None:
+    """Several of these replies fit into the share, and all of them are over a hundred times as large."""
+    keys = Keys("sorted", shares.REPLY_BYTES // 4 // VALUE_BYTES, VALUE_BYTES)
+    await write(trial, keys)
+    await stall_lists(trial, messages.sorted_range(keys.prefix))
+
+
+async def stalled_lists(trial: Trial) -> None:
+    keys = owed_keys("listed", trial.clients(CLIENTS))
+    await write(trial, keys)
+    await stall_lists(trial, messages.prefixed(keys.prefix))
+
+
+async def stall_watchers(trial: Trial, keys: Keys) -> list[Connection]:
+    opened = await trial.connect(trial.clients(CLIENTS))
+    calls = [connection.start(messages.WATCH, framed(messages.watch(keys.prefix))) for connection in opened]
+    await until("the watches are answered", lambda: all(call.received_bytes or call.ended.is_set() for call in calls))
+    for connection in opened:
+        connection.stop_reading()
+    await write(trial, keys)
+    await hold_stalled(trial, opened)
+    return opened
+
+
+async def stalled_watchers(trial: Trial) -> None:
+    await stall_watchers(trial, owed_keys("watched", trial.clients(CLIENTS)))
+
+
+async def departures(trial: Trial) -> None:
+    """Waves of clients stall and leave. The member's kernel keeps the unsent bytes of a socket that it has closed."""
+    keys = owed_keys("departed", trial.clients(CLIENTS))
+    await write(trial, keys)
+    for _ in range(4):
+        opened = await stall_lists(trial, messages.prefixed(keys.prefix))
+        for number, connection in enumerate(opened):
+            if number % 8:
+                connection.half_close()
+            else:
+                connection.close()
+    await trial.hold()
+
+
+async def without_window(trial: Trial, method: str, request: bytes) -> list[Call]:
+    """The clients read their sockets, but allow no byte of any reply."""
+    opened = await trial.connect(trial.clients(CLIENTS), window=0)
+    is_complete = method != messages.WATCH
+    calls = [connection.start(method, framed(request), is_complete) for connection in opened for _ in range(8)]
+    await asyncio.gather(*(connection.flush() for connection in opened))
+    await trial.hold()
+    trial.require(sum(not call.ended.is_set() for call in calls) >= len(opened), "a call for each client waits")
+    return calls
+
+
+async def windowless_lists(trial: Trial) -> None:
+    keys = owed_keys("windowless-lists", CLIENTS)
+    await write(trial, keys)
+    trial.count_calls(await without_window(trial, messages.RANGE, messages.prefixed(keys.prefix)))
+
+
+async def windowless_watchers(trial: Trial) -> None:
+    keys = owed_keys("windowless-watchers", CLIENTS)
+    calls = await without_window(trial, messages.WATCH, messages.watch(keys.prefix))
+    await write(trial, keys)
+    await trial.hold()
+    trial.count_calls(calls)
+
+
+async def stall_gateway(trial: Trial, path: str, request: object) -> list[Wire]:
+    body = json.dumps(request)
+    text = f"POST /v3/{path} HTTP/1.1\r\nHost: dkv\r\nContent-Length: {len(body)}\r\n\r\n{body}"
+
+    async def stall() -> Wire:
+        wire = await trial.open(Wire())
+        wire.stop_reading()
+        wire.write(text.encode())
+        return wire
+
+    return await asyncio.gather(*(stall() for _ in range(trial.clients(CLIENTS))))
+
+
+def json_range(keys: Keys) -> dict[str, str]:
+    ends = {"key": keys.prefix, "range_end": messages.end_of(keys.prefix)}
+    return {name: base64.b64encode(key).decode() for name, key in ends.items()}
+
+
+async def gateway_lists(trial: Trial) -> None:
+    keys = owed_keys("gateway-lists", trial.clients(CLIENTS))
+    await write(trial, keys)
+    await hold_stalled(trial, await stall_gateway(trial, "kv/range", json_range(keys)))
+
+
+async def gateway_watchers(trial: Trial) -> None:
+    keys = owed_keys("gateway-watchers", trial.clients(CLIENTS))
+    wires = await stall_gateway(trial, "watch", {"create_request": json_range(keys)})
+    await until("the watches are answered", lambda: all(wire.unread(1) or not wire.is_established() for wire in wires))
+    await write(trial, keys)
+    await hold_stalled(trial, wires)
