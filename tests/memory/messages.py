@@ -30,6 +30,12 @@ def field(tag: int, value: int | bytes) -> bytes:
     return varint(tag << 3 | 2) + varint(len(value)) + value
 
 
+# These extend a range or a delete.
+KEYS_ONLY = field(8, 1)
+COUNT_ONLY = field(9, 1)
+WITH_PREVIOUS = field(3, 1)
+
+
 def read_varint(message: bytes, position: int) -> tuple[int, int]:
     """Returns the value and the position after it."""
     value = 0
@@ -101,6 +107,10 @@ def prefixed(prefix: bytes) -> bytes:
 def sorted_range(prefix: bytes) -> bytes:
     """Sorts by descending modification revision, so that the member cannot stream the reply."""
     return prefixed(prefix) + field(5, 2) + field(6, 3)
+
+
+def limit(count: int) -> bytes:
+    return field(3, count)
 
 
 def put(name: bytes, value: bytes, lease: int = 0) -> bytes:

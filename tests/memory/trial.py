@@ -3,7 +3,7 @@
 import asyncio
 import collections
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import AsyncIterator, Callable, Iterable
 from typing import TypeVar
 
 import messages
@@ -17,9 +17,11 @@ from wire import Outcome, Wire
 CONNECTING_MAX = 64
 # A load holds its pressure until the charge has not risen for this long.
 PLATEAU_SECONDS = 2.5
-# When all loads run together, each gets this part of its connections, so that all of them are admitted.
-PARTS_TOGETHER = 7
+# When all loads run together, each spreads over so many connections, so that all of them are admitted.
+CLIENTS_TOGETHER = 50
+CLIENTS_PER_TURN = 16
 
+Item = TypeVar("Item")
 AnyWire = TypeVar("AnyWire", bound=Wire)
 
 
@@ -39,7 +41,7 @@ class Trial:
         self._connecting = asyncio.Semaphore(CONNECTING_MAX)
 
     def clients(self, alone: int) -> int:
-        return alone // PARTS_TOGETHER if self.is_together else alone
+        return CLIENTS_TOGETHER if self.is_together else alone
 
     async def open(self, wire: AnyWire) -> AnyWire:
         self._wires.append(wire)
@@ -59,6 +61,22 @@ class Trial:
         """Returns when the member has applied every write so far."""
         await self.member.call(messages.RANGE, messages.key(b"none"))
 
+    async def pace(self) -> None:
+        """Returns when the member has worked through its queue. It need not accept the call."""
+        connection = await self.member.connection()
+        await connection.request(messages.RANGE, messages.key(b"none")).ended.wait()
+
+    async def in_turns(self, items: Iterable[Item]) -> AsyncIterator[Item]:
+        """Lets clients arrive as fast as the member serves them.
+
+        What a stalled client holds does not depend on when it came. All at once, they would keep the emulated processor
+        busy for longer than a lease.
+        """
+        for number, item in enumerate(items, 1):
+            yield item
+            if number % (1 if self.is_together else CLIENTS_PER_TURN) == 0:
+                await self.pace()
+
     def peak(self) -> Sample:
         return max(self.cgroup.samples(), default=Sample())
 
@@ -68,6 +86,7 @@ class Trial:
         while (charge := self.peak().charge) > highest + 1:
             highest = charge
             await asyncio.sleep(PLATEAU_SECONDS)
+            await self.pace()
 
     def count(self, outcome: Outcome, error: str = "", times: int = 1) -> None:
         self.outcomes[outcome] += times

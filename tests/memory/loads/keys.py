@@ -18,6 +18,7 @@ QUOTA_ERROR = "space exceeded"
 DELETE_ERROR = "delete smaller ranges"
 BATCH_BYTES = MIB // 2
 BATCH_KEYS = 128
+WATCHED_BATCH_KEYS = 12
 
 Item = TypeVar("Item")
 
@@ -60,8 +61,11 @@ async def in_parallel(workers: int, items: Iterable[Item], work: Callable[[Item]
     await asyncio.gather(*(worker() for _ in range(workers)))
 
 
-async def write(trial: Trial, keys: Keys) -> None:
-    """Writes at a peer, which the member's overload does not stop, and no faster than the member applies."""
+async def write(trial: Trial, keys: Keys, is_watched: bool = False) -> None:
+    """Writes at a peer, which the member's overload does not stop, and no faster than the member applies.
+
+    A watched key costs the member's processor as much as hundreds of others, so those come a few at a time.
+    """
 
     async def write_batch(batch: range) -> None:
         try:
@@ -71,7 +75,10 @@ async def write(trial: Trial, keys: Keys) -> None:
             return
         await trial.catch_up()
 
-    await in_parallel(6, keys.batches(), write_batch)
+    if is_watched:
+        await in_parallel(1, keys.batches(WATCHED_BATCH_KEYS), write_batch)
+    else:
+        await in_parallel(6, keys.batches(), write_batch)
 
 
 async def delete(client: Client, first: bytes, end: bytes) -> None:
@@ -85,9 +92,8 @@ async def delete(client: Client, first: bytes, end: bytes) -> None:
 
 
 async def middle_key(client: Client, first: bytes, end: bytes) -> bytes:
-    limit, keys_only, count_only = 3, 8, 9
-    count = messages.count_of(await client.call(messages.RANGE, messages.span(first, end) + messages.field(count_only, 1)))
-    half = messages.span(first, end) + messages.field(limit, count // 2 + 1) + messages.field(keys_only, 1)
+    count = messages.count_of(await client.call(messages.RANGE, messages.span(first, end) + messages.COUNT_ONLY))
+    half = messages.span(first, end) + messages.limit(count // 2 + 1) + messages.KEYS_ONLY
     last = messages.string(await client.call(messages.RANGE, half), 2)
     return messages.string(last, 1)
 

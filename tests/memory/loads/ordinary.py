@@ -65,7 +65,8 @@ async def start_watchers(trial: Trial, keys: Keys) -> None:
 
 
 async def list_all(trial: Trial, keys: Keys) -> None:
-    calls = [connection.request(messages.RANGE, messages.prefixed(keys.prefix)) for connection in await trial.connect(LISTERS)]
+    opened = await trial.connect(LISTERS)
+    calls = [connection.request(messages.RANGE, messages.prefixed(keys.prefix)) for connection in opened]
     await asyncio.gather(*(call.ended.wait() for call in calls))
     for call in calls:
         if call.error or call.received_bytes < keys.total_bytes:

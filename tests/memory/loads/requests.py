@@ -18,7 +18,7 @@ async def flood(connections: list[Connection], count: int, method: str, body: by
 
     async def start(connection: Connection) -> None:
         for _ in range(math.ceil(count / len(connections))):
-            calls.append(connection.start(method, body, **headers))
+            calls.append(connection.start(method, body, False, **headers))
         await connection.flush()
 
     await asyncio.gather(*map(start, connections))
@@ -60,7 +60,7 @@ async def large_headers(trial: Trial) -> None:
 
 
 async def large_requests(trial: Trial) -> None:
-    sent_bytes = await unfinished(trial, 280, 280, 1_400_000)
+    sent_bytes = await unfinished(trial, 960, 960, 1_400_000)
     trial.require(sent_bytes >= FACTOR * shares.REQUEST_BYTES, "ten times the share was sent")
 
 

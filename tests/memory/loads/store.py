@@ -4,7 +4,7 @@ import asyncio
 
 import messages
 from cgroup import MIB
-from http2 import CallError
+from http2 import Call, CallError
 from trial import Trial
 from wire import Outcome
 
@@ -63,18 +63,22 @@ async def leases(trial: Trial) -> None:
 
 
 async def large_deletes(trial: Trial) -> None:
-    """One delete has ten times the allowed keys. Then ten with the allowed number run at once, and return the keys."""
+    """One delete has ten times the allowed keys. Then ten have the allowed number, with and without `prev_kv`."""
     keys = Keys("deleted", FACTOR * shares.DELETED_KEYS, 1)
     await write(trial, keys)
     opened = await trial.connect(FACTOR)
-    whole = opened[0].request(messages.DELETE, messages.prefixed(keys.prefix))
-    await whole.ended.wait()
-    with_previous = messages.field(3, 1)
-    parts = [messages.span(keys.key(part.start), keys.key(part.stop)) for part in keys.batches(shares.DELETED_KEYS)]
-    calls = [connection.request(messages.DELETE, part + with_previous) for connection, part in zip(opened, parts)]
-    await asyncio.gather(*(call.ended.wait() for call in calls))
-    await trial.catch_up()
-    trial.count_calls([whole, *calls])
+
+    async def delete_at_once(requests: list[bytes]) -> list[Call]:
+        calls = [connection.request(messages.DELETE, request) for connection, request in zip(opened, requests)]
+        await asyncio.gather(*(call.ended.wait() for call in calls))
+        trial.count_calls(calls)
+        return calls
+
+    (whole,) = await delete_at_once([messages.prefixed(keys.prefix)])
     trial.require(DELETE_ERROR in whole.error, "the largest delete exceeded the limit")
-    left = await trial.peer.call(messages.RANGE, messages.prefixed(keys.prefix) + messages.field(9, 1))
+    parts = [messages.span(keys.key(part.start), keys.key(part.stop)) for part in keys.batches(shares.DELETED_KEYS)]
+    await delete_at_once([part + messages.WITH_PREVIOUS for part in parts])
+    await delete_at_once(parts)
+    await trial.catch_up()
+    left = await trial.peer.call(messages.RANGE, messages.prefixed(keys.prefix) + messages.COUNT_ONLY)
     trial.require(messages.count_of(left) < keys.count, "a delete took effect")

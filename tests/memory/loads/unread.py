@@ -3,7 +3,6 @@
 import asyncio
 import base64
 import json
-import math
 from collections.abc import Sequence
 
 import messages
@@ -13,20 +12,19 @@ from wire import Outcome, Wire
 
 from . import shares
 from .keys import Keys, write
-from .shares import FACTOR
 
-CLIENTS = 420
+# Nearly all connections that the member admits.
+CLIENTS = 960
 VALUE_BYTES = 2000
-# Linux lets a socket's unsent bytes grow to 4 MiB.
-OWED_BYTES_MIN = 4 << 20
+# Linux lets a socket's unsent bytes grow to this size. For 160 readers, it is ten times the share of unsent bytes.
+OWED_BYTES = 4 << 20
 # More than a refusal takes.
 BEGUN_BYTES = 4096
+WAVES = 3
 
 
-def owed_keys(name: str, readers: int) -> Keys:
-    """Returns so many keys that the member owes its readers at least ten times the share."""
-    owed_bytes = max(OWED_BYTES_MIN, FACTOR * shares.UNSENT_BYTES / readers)
-    return Keys(name, math.ceil(owed_bytes / VALUE_BYTES), VALUE_BYTES)
+def owed_keys(name: str) -> Keys:
+    return Keys(name, OWED_BYTES // VALUE_BYTES, VALUE_BYTES)
 
 
 def has_begun(wire: Wire) -> bool:
@@ -46,7 +44,7 @@ async def hold_stalled(trial: Trial, wires: Sequence[Wire]) -> None:
 
 async def stall_lists(trial: Trial, request: bytes) -> list[Connection]:
     opened = await trial.connect(trial.clients(CLIENTS))
-    for connection in opened:
+    async for connection in trial.in_turns(opened):
         connection.stop_reading()
         connection.request(messages.RANGE, request)
     await hold_stalled(trial, opened)
@@ -61,7 +59,7 @@ async def sorted_ranges(trial: Trial) -> None:
 
 
 async def stalled_lists(trial: Trial) -> None:
-    keys = owed_keys("listed", trial.clients(CLIENTS))
+    keys = owed_keys("listed")
     await write(trial, keys)
     await stall_lists(trial, messages.prefixed(keys.prefix))
 
@@ -72,20 +70,20 @@ async def stall_watchers(trial: Trial, keys: Keys) -> list[Connection]:
     await until("the watches are answered", lambda: all(call.received_bytes or call.ended.is_set() for call in calls))
     for connection in opened:
         connection.stop_reading()
-    await write(trial, keys)
+    await write(trial, keys, is_watched=True)
     await hold_stalled(trial, opened)
     return opened
 
 
 async def stalled_watchers(trial: Trial) -> None:
-    await stall_watchers(trial, owed_keys("watched", trial.clients(CLIENTS)))
+    await stall_watchers(trial, owed_keys("watched"))
 
 
 async def departures(trial: Trial) -> None:
     """Waves of clients stall and leave. The member's kernel keeps the unsent bytes of a socket that it has closed."""
-    keys = owed_keys("departed", trial.clients(CLIENTS))
+    keys = owed_keys("departed")
     await write(trial, keys)
-    for _ in range(4):
+    for _ in range(WAVES):
         opened = await stall_lists(trial, messages.prefixed(keys.prefix))
         for number, connection in enumerate(opened):
             if number % 8:
@@ -99,7 +97,9 @@ async def without_window(trial: Trial, method: str, request: bytes) -> list[Call
     """The clients read their sockets, but allow no byte of any reply."""
     opened = await trial.connect(trial.clients(CLIENTS), window=0)
     is_complete = method != messages.WATCH
-    calls = [connection.start(method, framed(request), is_complete) for connection in opened for _ in range(8)]
+    calls = []
+    async for connection in trial.in_turns(opened):
+        calls += [connection.start(method, framed(request), is_complete) for _ in range(4)]
     await asyncio.gather(*(connection.flush() for connection in opened))
     await trial.hold()
     trial.require(sum(not call.ended.is_set() for call in calls) >= len(opened), "a call for each client waits")
@@ -107,15 +107,15 @@ async def without_window(trial: Trial, method: str, request: bytes) -> list[Call
 
 
 async def windowless_lists(trial: Trial) -> None:
-    keys = owed_keys("windowless-lists", CLIENTS)
+    keys = owed_keys("windowless-lists")
     await write(trial, keys)
     trial.count_calls(await without_window(trial, messages.RANGE, messages.prefixed(keys.prefix)))
 
 
 async def windowless_watchers(trial: Trial) -> None:
-    keys = owed_keys("windowless-watchers", CLIENTS)
+    keys = owed_keys("windowless-watchers")
     calls = await without_window(trial, messages.WATCH, messages.watch(keys.prefix))
-    await write(trial, keys)
+    await write(trial, keys, is_watched=True)
     await trial.hold()
     trial.count_calls(calls)
 
@@ -124,13 +124,13 @@ async def stall_gateway(trial: Trial, path: str, request: object) -> list[Wire]:
     body = json.dumps(request)
     text = f"POST /v3/{path} HTTP/1.1\r\nHost: dkv\r\nContent-Length: {len(body)}\r\n\r\n{body}"
 
-    async def stall() -> Wire:
+    wires = []
+    async for _ in trial.in_turns(range(trial.clients(CLIENTS))):
         wire = await trial.open(Wire())
         wire.stop_reading()
         wire.write(text.encode())
-        return wire
-
-    return await asyncio.gather(*(stall() for _ in range(trial.clients(CLIENTS))))
+        wires.append(wire)
+    return wires
 
 
 def json_range(keys: Keys) -> dict[str, str]:
@@ -139,14 +139,14 @@ def json_range(keys: Keys) -> dict[str, str]:
 
 
 async def gateway_lists(trial: Trial) -> None:
-    keys = owed_keys("gateway-lists", trial.clients(CLIENTS))
+    keys = owed_keys("gateway-lists")
     await write(trial, keys)
     await hold_stalled(trial, await stall_gateway(trial, "kv/range", json_range(keys)))
 
 
 async def gateway_watchers(trial: Trial) -> None:
-    keys = owed_keys("gateway-watchers", trial.clients(CLIENTS))
+    keys = owed_keys("gateway-watchers")
     wires = await stall_gateway(trial, "watch", {"create_request": json_range(keys)})
     await until("the watches are answered", lambda: all(wire.unread(1) or not wire.is_established() for wire in wires))
-    await write(trial, keys)
+    await write(trial, keys, is_watched=True)
     await hold_stalled(trial, wires)
