@@ -97,16 +97,16 @@ pub(super) fn key_value_lines(kv: &KeyValue) -> Vec<u8> {
     [&key_line(&kv.key)[..], described.as_ref().map_or(&kv.value, String::as_bytes), b"\n"].concat()
 }
 
-/// A key with its value and metadata, for `--json`.
+/// A key with its value and metadata, for `--json`. The fields are [in order](json::ordered).
 #[derive(Serialize)]
 pub(super) struct KeyValueJson<'a> {
-    key: TextOrBytes<'a>,
-    value: TextOrBytes<'a>,
-    version: i64,
     create_revision: i64,
-    mod_revision: i64,
+    key: TextOrBytes<'a>,
     #[serde(skip_serializing_if = "Option::is_none")]
     lease: Option<HexLease>,
+    mod_revision: i64,
+    value: TextOrBytes<'a>,
+    version: i64,
 }
 
 #[derive(Serialize)]
@@ -171,6 +171,11 @@ impl RequestOptions {
     /// Chooses between the JSON output and the text.
     pub(super) fn output(&self, object: &impl Serialize, text: impl Into<Vec<u8>>) -> Vec<u8> {
         if self.json { json::line(object).into_bytes() } else { text.into() }
+    }
+
+    /// The same for an object whose fields are [in order](json::ordered).
+    pub(super) fn ordered_output(&self, object: &impl Serialize, text: impl Into<Vec<u8>>) -> Vec<u8> {
+        if self.json { (json::ordered(object) + "\n").into_bytes() } else { text.into() }
     }
 }
 

@@ -1,16 +1,31 @@
 //! `dkv get`: prints a key, or a range of keys.
+//!
+//! The range is one request, whose reply is printed while it arrives. The reply breaks off if the member fails, or if
+//! the output is not read for long. The command then repeats the request, and skips what it has printed. It goes on
+//! only if the new reply yields the same output up to there, so the whole output is always that of one reply.
 
 use std::process::ExitCode;
+use std::time::Duration;
 
 use serde::Serialize;
+use sha2::{Digest, Sha256};
+use tokio::time::{Instant, sleep};
 use tonic::Request;
 
+use crate::cli::output::list::List;
+use crate::cli::output::{FAILED, fail, print};
 use crate::cli::request::{
-    KeyRange, KeyValueJson, RequestOptions, ShardOption, key_line, key_value_lines, revision, run,
+    Halt, KeyRange, KeyValueJson, RequestOptions, ShardOption, key_line, key_value_lines, revision,
+    run_printing,
 };
 use crate::cli::shards::pinned;
-use crate::server::client::{ClientError, submit};
+use crate::server::client::{ClientError, Reply, request_timeout, submit};
 use crate::server::proto::{KeyValue, RangeRequest, RangeResponse, metadata, method};
+
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+const CHANGED: &str = "the output is incomplete: the reply broke off, and the keys can no longer be read as they \
+                       were. Run the command again. If the output has a slow reader, write it to a file instead";
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Get {
@@ -52,44 +67,148 @@ struct GetJson<'a> {
     count: Option<i64>,
 }
 
+/// The length and the hash of some output.
+#[derive(Clone, Default)]
+struct Transcript {
+    length_bytes: usize,
+    hash: Sha256,
+}
+
+impl Transcript {
+    fn add(&mut self, output: &[u8]) {
+        self.length_bytes += output.len();
+        self.hash.update(output);
+    }
+
+    fn matches(&self, other: &Transcript) -> bool {
+        self.length_bytes == other.length_bytes
+            && self.hash.clone().finalize() == other.hash.clone().finalize()
+    }
+}
+
+/// What the attempts of one command share.
+struct Listing<'a> {
+    get: &'a Get,
+    printed: Transcript,
+    /// The revision that the next attempt reads, if the user has named none.
+    revision: Option<i64>,
+}
+
 pub(super) fn get(get: &Get) -> ExitCode {
-    let Get { keys, serializable, at_least, rev, shard, options, .. } = get;
-    run(async {
-        let (key, range_end) = keys.range();
-        let serializable = *serializable || at_least.is_some();
+    run_printing(Listing { get, printed: Transcript::default(), revision: None }.run())
+}
+
+impl Listing<'_> {
+    /// Makes attempts until they have printed nothing for the time of a request.
+    async fn run(mut self) -> Result<(), Halt> {
+        let mut deadline = Instant::now() + request_timeout();
+        loop {
+            let earlier_bytes = self.printed.length_bytes;
+            let error = match self.attempt().await {
+                Err(Halt::Client(error)) => error,
+                outcome => return outcome,
+            };
+            if self.printed.length_bytes > earlier_bytes {
+                deadline = Instant::now() + request_timeout();
+            }
+            let has_time = Instant::now() + RETRY_PAUSE < deadline;
+
+            if self.printed.length_bytes == 0 {
+                // An overload passes by itself. A rate limit is meant to refuse the user.
+                let is_overload = error.says("too many requests") && !error.is_over_rate();
+                if !is_overload || !has_time {
+                    return Err(error.into());
+                }
+            } else if error.is_permanent() && self.revision.is_some() {
+                // The revision is compacted, or the cluster has no history. The printed keys may still be the same.
+                self.revision = None;
+                continue;
+            } else if error.is_permanent() || !has_time {
+                return Err(fail(FAILED, &format_args!("the output is incomplete: {error}")).into());
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    async fn attempt(&mut self) -> Result<(), Halt> {
+        let get = self.get;
+        let named = get.rev.filter(|revision| *revision > 0);
+        let request = get.request(named.or(self.revision));
+        let mut reply: Reply<RangeResponse> =
+            Reply::submit::<RangeRequest>(&get.options.endpoints, method::kv::RANGE, request).await?;
+        let revision = self.revision.or(revision(reply.first().header.as_ref()));
+        let count = get.count(reply.first(), named.or(revision)).await?;
+        if named.is_none() {
+            self.revision = revision;
+        }
+
+        let heading = count.filter(|_| get.count_only).map(|count| format!("{count}\n"));
+        let object = GetJson { kvs: Vec::new(), revision, count };
+        let mut list = List::new(get.options.json, &object, &heading.unwrap_or_default());
+        let mut produced = Transcript::default();
+        while let Some(part) = reply.next().await? {
+            for kv in &part.message.kvs {
+                list.push(&KeyValueJson::from(kv), || get.lines(kv));
+            }
+            self.print_new(&mut produced, &list.take(part.is_last), part.is_last)?;
+        }
+        Ok(())
+    }
+
+    /// Prints the output that follows what this attempt has `produced`, unless an earlier attempt has printed it.
+    fn print_new(&mut self, produced: &mut Transcript, output: &[u8], is_last: bool) -> Result<(), ExitCode> {
+        let lag_bytes = self.printed.length_bytes - produced.length_bytes;
+        let (repeated, new) = output.split_at(lag_bytes.min(output.len()));
+        produced.add(repeated);
+        if repeated.len() < lag_bytes && !is_last {
+            return Ok(());
+        } else if !produced.matches(&self.printed) {
+            return Err(fail(FAILED, &CHANGED));
+        }
+        produced.add(new);
+        self.printed = produced.clone();
+        print(new)
+    }
+}
+
+impl Get {
+    fn request(&self, revision: Option<i64>) -> Request<RangeRequest> {
+        let (key, range_end) = self.keys.range();
         let mut request = Request::new(RangeRequest {
             key,
             range_end,
-            serializable,
-            revision: rev.unwrap_or(0),
-            limit: get.limit,
-            keys_only: get.keys_only,
-            count_only: get.count_only,
+            serializable: self.serializable || self.at_least.is_some(),
+            revision: revision.unwrap_or(0),
+            limit: self.limit,
+            keys_only: self.keys_only,
+            count_only: self.count_only,
             ..RangeRequest::default()
         });
-        if let Some(revision) = at_least {
-            request.metadata_mut().insert(metadata::MIN_REVISION, (*revision).into());
+        if let Some(revision) = self.at_least {
+            request.metadata_mut().insert(metadata::MIN_REVISION, revision.into());
         }
-        let members = &options.endpoints;
-        let request = pinned(request, shard.group());
-        let found = submit::<RangeRequest, RangeResponse>(members, method::kv::RANGE, request).await?;
-        let lines = |kv: &KeyValue| match (get.keys_only, get.print_value_only) {
+        pinned(request, self.shard.group())
+    }
+
+    /// The number of keys in the range, if the output has it. `first` is the first part of the reply.
+    async fn count(&self, first: &RangeResponse, revision: Option<i64>) -> Result<Option<i64>, ClientError> {
+        let is_printed = self.count_only || (self.options.json && self.limit > 0);
+        if !is_printed || first.count > 0 || first.kvs.is_empty() {
+            return Ok(is_printed.then_some(first.count));
+        }
+        // The JSON has the count before the keys, but etcd sends it after them.
+        let mut request = self.request(revision);
+        request.get_mut().count_only = true;
+        let counted =
+            submit::<RangeRequest, RangeResponse>(&self.options.endpoints, method::kv::RANGE, request);
+        Ok(Some(counted.await?.count))
+    }
+
+    fn lines(&self, kv: &KeyValue) -> Vec<u8> {
+        match (self.keys_only, self.print_value_only) {
             (true, _) => key_line(&kv.key),
             (_, true) => [&kv.value[..], b"\n"].concat(),
             _ => key_value_lines(kv),
-        };
-        let RangeResponse { header, kvs, count, .. } = &found;
-        let text = if get.count_only {
-            format!("{count}\n").into()
-        } else {
-            Vec::from_iter(kvs.iter().map(lines)).concat()
-        };
-        let kvs = kvs.iter().map(KeyValueJson::from).collect();
-        let object = GetJson {
-            kvs,
-            revision: revision(header.as_ref()),
-            count: (get.count_only || get.limit > 0).then_some(*count),
-        };
-        Ok::<_, ClientError>(options.output(&object, text))
-    })
+        }
+    }
 }

@@ -47,20 +47,24 @@ pub(super) struct History {
 }
 
 #[derive(Serialize)]
-struct LineJson<'a> {
-    revision: i64,
+struct ChangeJson<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     group: Option<u32>,
+    kv: KeyValueJson<'a>,
+    revision: i64,
     r#type: &'static str,
-    #[serde(flatten)]
-    detail: DetailJson<'a>,
 }
 
 #[derive(Serialize)]
-#[serde(untagged)]
-enum DetailJson<'a> {
-    Change { kv: KeyValueJson<'a> },
-    Summary { puts: u64, deletes: u64, first_key: TextOrBytes<'a>, last_key: TextOrBytes<'a> },
+struct SummaryJson<'a> {
+    deletes: u64,
+    first_key: TextOrBytes<'a>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    group: Option<u32>,
+    last_key: TextOrBytes<'a>,
+    puts: u64,
+    revision: i64,
+    r#type: &'static str,
 }
 
 /// The changes of the revision that is being read.
@@ -181,7 +185,8 @@ impl Listing<'_> {
             let label = if change.is_creation() { "create" } else { r#type };
             let value = if kv.value.is_empty() { String::new() } else { format!("  {}", preview(&kv.value)) };
             let text = format!("{label:<6}  {}{value}", escape::key(&kv.key));
-            let line = self.line(r#type, DetailJson::Change { kv: kv.into() }, &text);
+            let object = ChangeJson { group: self.group, kv: kv.into(), revision: kv.mod_revision, r#type };
+            let line = self.line(&object, &text);
             self.tally.lines.extend(line);
         }
         Ok(())
@@ -196,7 +201,7 @@ impl Listing<'_> {
     }
 
     fn summary(&self) -> Vec<u8> {
-        let Tally { puts, deletes, ref first_key, ref last_key, .. } = self.tally;
+        let Tally { revision, puts, deletes, ref first_key, ref last_key, .. } = self.tally;
         let counts = match (puts, deletes) {
             (0, _) => format!("delete  {deletes} keys"),
             (_, 0) => format!("put     {puts} keys"),
@@ -204,17 +209,17 @@ impl Listing<'_> {
         };
         let text = format!("{counts}, from {} to {}", escape::key(first_key), escape::key(last_key));
         let first_key = TextOrBytes::of(first_key);
+        let last_key = TextOrBytes::of(last_key);
+        let group = self.group;
         self.line(
-            "summary",
-            DetailJson::Summary { puts, deletes, first_key, last_key: TextOrBytes::of(last_key) },
+            &SummaryJson { deletes, first_key, group, last_key, puts, revision, r#type: "summary" },
             &text,
         )
     }
 
-    fn line(&self, r#type: &'static str, detail: DetailJson<'_>, text: &str) -> Vec<u8> {
+    fn line(&self, object: &impl Serialize, text: &str) -> Vec<u8> {
         let revision = self.tally.revision;
         let group = self.group.map(|group| format!("{group:<5}  ")).unwrap_or_default();
-        let object = LineJson { revision, group: self.group, r#type, detail };
-        self.history.options.output(&object, format!("{group}{revision:<10}  {text}\n"))
+        self.history.options.ordered_output(object, format!("{group}{revision:<10}  {text}\n"))
     }
 }

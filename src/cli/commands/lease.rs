@@ -5,10 +5,13 @@ use std::time::Duration;
 
 use serde::Serialize;
 
+use crate::cli::output::list::List;
 use crate::cli::output::{FAILED, fail, print};
 use crate::cli::renewal::Renewals;
-use crate::cli::request::{HexLease, RequestOptions, TextOrBytes, block_on, key_line, revision, run};
-use crate::server::client::{ClientError, Failover, submit};
+use crate::cli::request::{
+    Halt, HexLease, RequestOptions, TextOrBytes, block_on, key_line, revision, run, run_printing,
+};
+use crate::server::client::{ClientError, Failover, Reply, submit};
 use crate::server::node::durations::{Unit, time_in};
 use crate::server::proto::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse,
@@ -94,8 +97,8 @@ pub(super) fn lease(Arguments { command }: &Arguments) -> ExitCode {
     match command {
         Command::Grant { ttl, options } => run(grant(*ttl, options)),
         Command::Revoke(lease) => run(revoke(lease)),
-        Command::Timetolive { lease, keys } => run(time_to_live(lease, *keys)),
-        Command::List(options) => run(list(options)),
+        Command::Timetolive { lease, keys } => run_printing(time_to_live(lease, *keys)),
+        Command::List(options) => run_printing(list(options)),
         Command::KeepAlive { lease, once } => block_on(keep_alive(lease, *once)),
     }
 }
@@ -116,24 +119,35 @@ async fn revoke(&One { id, ref options }: &One) -> Output {
         .output(&RevokeJson { id, revision: revision(header.as_ref()) }, format!("lease {id} revoked\n")))
 }
 
-async fn time_to_live(&One { id, ref options }: &One, with_keys: bool) -> Output {
+async fn time_to_live(&One { id, ref options }: &One, with_keys: bool) -> Result<(), Halt> {
     let request = LeaseTimeToLiveRequest { id: id.0, keys: with_keys };
-    let LeaseTimeToLiveResponse { ttl, granted_ttl, keys, .. } =
-        submit(&options.endpoints, method::lease::LEASE_TIME_TO_LIVE, request).await?;
+    let mut reply = Reply::submit(&options.endpoints, method::lease::LEASE_TIME_TO_LIVE, request).await?;
+    let &LeaseTimeToLiveResponse { ttl, granted_ttl, .. } = reply.first();
     let state =
         if ttl < 0 { "does not exist".to_owned() } else { format!("has {ttl} s of {granted_ttl} s left") };
-    let mut text = format!("lease {id} {state}\n").into_bytes();
-    text.extend(keys.iter().flat_map(|key| key_line(key)));
-    let keys = with_keys.then(|| keys.iter().map(|key| TextOrBytes::of(key)).collect());
-    Ok(options.output(&TimeToLiveJson { id, ttl, granted_ttl, keys }, text))
+    let object = TimeToLiveJson { id, ttl, granted_ttl, keys: with_keys.then(Vec::new) };
+    let mut list = List::new(options.json, &object, &format!("lease {id} {state}\n"));
+    while let Some(part) = reply.next().await? {
+        for key in &part.message.keys {
+            list.push(&TextOrBytes::of(key), || key_line(key));
+        }
+        print(&list.take(part.is_last))?;
+    }
+    Ok(())
 }
 
-async fn list(options: &RequestOptions) -> Output {
-    let LeaseLeasesResponse { leases, .. } =
-        submit(&options.endpoints, method::lease::LEASE_LEASES, ()).await?;
-    let leases: Vec<_> = leases.iter().map(|lease| HexLease(lease.id)).collect();
-    let lines: Vec<_> = leases.iter().map(|id| format!("{id}\n")).collect();
-    Ok(options.output(&ListJson { leases }, lines.concat()))
+async fn list(options: &RequestOptions) -> Result<(), Halt> {
+    let mut reply: Reply<LeaseLeasesResponse> =
+        Reply::submit(&options.endpoints, method::lease::LEASE_LEASES, ()).await?;
+    let mut list = List::new(options.json, &ListJson { leases: Vec::new() }, "");
+    while let Some(part) = reply.next().await? {
+        for lease in &part.message.leases {
+            let id = HexLease(lease.id);
+            list.push(&id, || format!("{id}\n").into_bytes());
+        }
+        print(&list.take(part.is_last))?;
+    }
+    Ok(())
 }
 
 /// Renews a lease at any member. Fails once the lease may have expired.

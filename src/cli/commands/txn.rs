@@ -19,9 +19,10 @@ use std::process::ExitCode;
 
 use serde::Serialize;
 
-use crate::cli::output::{USAGE, fail, json};
-use crate::cli::request::{KeyValueJson, key_value_lines, revision, run};
-use crate::server::client::{ClientError, Endpoints, prefix_range, submit};
+use crate::cli::output::list::List;
+use crate::cli::output::{USAGE, fail, print};
+use crate::cli::request::{Halt, KeyValueJson, key_value_lines, revision, run_printing};
+use crate::server::client::{Endpoints, Reply, prefix_range};
 use crate::server::proto::{
     Compare, CompareResult, CompareTarget, DeleteRangeRequest, PutRequest, RangeRequest, Request, RequestOp,
     Response, TargetUnion, TxnRequest, TxnResponse, method,
@@ -65,13 +66,9 @@ pub(super) fn txn(arguments: &Arguments) -> ExitCode {
         Ok(request) => request,
         Err(error) => return fail(USAGE, &error),
     };
-    run(async {
-        let answer: TxnResponse = submit(&arguments.endpoints, method::kv::TXN, request).await?;
-        Ok::<_, ClientError>(if arguments.json {
-            json::line(&object(&answer)).into_bytes()
-        } else {
-            text(&answer)
-        })
+    run_printing(async {
+        let reply = Reply::submit(&arguments.endpoints, method::kv::TXN, request).await?;
+        print_reply(reply, arguments.json).await
     })
 }
 
@@ -244,24 +241,6 @@ fn operation(line: &str) -> Result<RequestOp, SyntaxError> {
 
 // --- to text -------------------------------------------------------------------------------------
 
-fn text(answer: &TxnResponse) -> Vec<u8> {
-    let mut text = if answer.succeeded { b"SUCCESS\n".to_vec() } else { b"FAILURE\n".to_vec() };
-    for response in answer.responses.iter().filter_map(|step| step.response.as_ref()) {
-        text.push(b'\n');
-        match response {
-            Response::Range(found) => {
-                let lines = found.kvs.iter().map(key_value_lines);
-                lines.for_each(|part| text.extend(part));
-            }
-            Response::Put(_) => text.extend(b"OK\n"),
-            Response::DeleteRange(removed) => text.extend(format!("{}\n", removed.deleted).bytes()),
-            // None was asked for.
-            Response::Txn(_) => {}
-        }
-    }
-    text
-}
-
 #[derive(Serialize)]
 struct TxnJson<'a> {
     succeeded: bool,
@@ -278,18 +257,39 @@ enum ResponseJson<'a> {
     Del(i64),
 }
 
-fn object(answer: &TxnResponse) -> TxnJson<'_> {
-    let responses = answer.responses.iter().filter_map(|step| step.response.as_ref());
-    let responses = responses.map(|response| match response {
-        Response::Range(found) => Some(ResponseJson::Get(found.kvs.iter().map(KeyValueJson::from).collect())),
-        Response::Put(_) => Some(ResponseJson::Put(true)),
-        Response::DeleteRange(removed) => Some(ResponseJson::Del(removed.deleted)),
-        Response::Txn(_) => None,
-    });
-    TxnJson {
-        succeeded: answer.succeeded,
-        revision: revision(answer.header.as_ref()),
-        responses: responses.collect(),
+async fn print_reply(mut reply: Reply<TxnResponse>, is_json: bool) -> Result<(), Halt> {
+    let &TxnResponse { succeeded, ref header, .. } = reply.first();
+    let object = TxnJson { succeeded, revision: revision(header.as_ref()), responses: Vec::new() };
+    let mut list = List::new(is_json, &object, if succeeded { "SUCCESS\n" } else { "FAILURE\n" });
+    while let Some(part) = reply.next().await? {
+        for (at, step) in part.message.responses.iter().enumerate() {
+            let Some(response) = &step.response else { continue };
+            let has_begun = at == 0 && part.continues_operation;
+            if !has_begun {
+                begin_response(&mut list, response);
+            }
+            let Response::Range(found) = response else { continue };
+            for kv in &found.kvs {
+                list.push(&KeyValueJson::from(kv), || key_value_lines(kv));
+            }
+        }
+        print(&list.take(part.is_last))?;
+    }
+    Ok(())
+}
+
+/// Adds the response to one operation, except for the keys of a range.
+fn begin_response(list: &mut List, response: &Response) {
+    list.close_item();
+    match response {
+        Response::Range(_) => list.open(&ResponseJson::Get(Vec::new()), "\n"),
+        Response::Put(_) => list.push(&ResponseJson::Put(true), || b"\nOK\n".to_vec()),
+        Response::DeleteRange(removed) => {
+            list.push(&ResponseJson::Del(removed.deleted), || {
+                format!("\n{}\n", removed.deleted).into_bytes()
+            });
+        }
+        Response::Txn(_) => list.push(&None::<ResponseJson<'_>>, || b"\n".to_vec()),
     }
 }
 

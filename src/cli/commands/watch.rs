@@ -1,7 +1,7 @@
 //! `dkv watch`: prints the changes of a key, or of all keys with a prefix.
 //!
-//! The command remembers the first revision that it has not printed. After a failure it continues from there at the
-//! next endpoint. A response holds whole revisions, so nothing is lost or repeated.
+//! The command remembers the first revision that it has not printed completely, and how much of it. After a failure it
+//! continues from there at the next endpoint, so nothing is lost or repeated.
 //!
 //! A sharded cluster has one order of revisions per group, so the command follows each group in a stream of its own.
 
@@ -13,10 +13,11 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tonic::{Code, Status};
 
+use crate::cli::keyspace;
 use crate::cli::output::{FAILED, fail, print, warn};
 use crate::cli::request::{KeyValueJson, Keys, ShardOption, block_on, key_value_lines, revision};
 use crate::cli::shards::{pinned, unless_unsharded};
-use crate::server::client::{ClientError, Failover, call_streaming, request_timeout, requiring_leader};
+use crate::server::client::{ClientError, Failover, Part, Parts, request_timeout, requiring_leader};
 use crate::server::proto::dkv::ClusterReport;
 use crate::server::proto::event::EventType;
 use crate::server::proto::watch_request::RequestUnion;
@@ -41,21 +42,27 @@ pub(super) struct Watch {
 
 #[derive(Serialize)]
 struct EventJson<'a> {
-    r#type: &'static str,
-    kv: Option<KeyValueJson<'a>>,
-    prev_kv: Option<KeyValueJson<'a>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     group: Option<u32>,
+    kv: Option<KeyValueJson<'a>>,
+    prev_kv: Option<KeyValueJson<'a>>,
+    r#type: &'static str,
 }
 
 /// One order of revisions, and how far it is printed.
 struct Cursor {
     /// The group, or `None` if the members choose it.
     group: Option<u32>,
-    /// The first revision that is not printed. 0 is the member's next one.
-    next: i64,
+    /// The first change that is not printed. Revision 0 is the member's next one.
+    next: keyspace::Cursor,
     /// Whether a member serves the stream now.
     is_connected: bool,
+}
+
+impl Cursor {
+    fn new(group: Option<u32>, revision: i64) -> Cursor {
+        Cursor { group, next: keyspace::Cursor::at(revision), is_connected: false }
+    }
 }
 
 /// Why a cursor stops.
@@ -80,7 +87,7 @@ pub(super) fn watch(arguments: Watch) -> ExitCode {
                 Err(error) => return fail(FAILED, &error),
             }
         }
-        match watch.follow(failover, &mut Cursor { group, next, is_connected: false }).await {
+        match watch.follow(failover, &mut Cursor::new(group, next)).await {
             End::Exit(status) => status,
             End::NoGroup(status) => fail(FAILED, &status.message()),
         }
@@ -140,14 +147,14 @@ impl Watch {
 
     /// Follows one group among others. Returns the exit status, unless the group is removed.
     async fn follow_group(&self, failover: Failover<'_>, group: u32, next: i64) -> Option<ExitCode> {
-        let mut cursor = Cursor { group: Some(group), next, is_connected: false };
+        let mut cursor = Cursor::new(Some(group), next);
         match self.follow(failover, &mut cursor).await {
             End::Exit(status) => return Some(status),
             End::NoGroup(_) if cursor.is_connected => {}
             End::NoGroup(_) => warn(&format_args!(
                 "group {group} was removed while the watch was not connected to it: its changes from \
                  revision {} on, if any, are missing",
-                cursor.next
+                cursor.next.revision()
             )),
         }
         None
@@ -164,6 +171,7 @@ impl Watch {
                 Err(error) => error,
             };
             cursor.is_connected = false;
+            cursor.next.rewind();
             match failover.recover(error).await {
                 Ok(None) => {}
                 Ok(Some(error)) => warn(&format_args!("{error}; reconnecting to continue at {cursor}")),
@@ -183,7 +191,7 @@ impl Watch {
         let create = WatchCreateRequest {
             key,
             range_end,
-            start_revision: cursor.next,
+            start_revision: cursor.next.revision(),
             // Progress moves the cursor past the changes of other keys, which may then be compacted.
             progress_notify: true,
             prev_kv: self.prev_kv,
@@ -192,10 +200,12 @@ impl Watch {
         let request =
             requiring_leader(WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) });
         let request = pinned(request, cursor.group);
-        let call = call_streaming(failover.channel().await?, method::watch::WATCH, request);
+        // One revision may be larger than the memory. etcd would take quadratic time to divide it into fragments.
+        let call = Parts::call(failover.channel().await?, method::watch::WATCH, request);
         let opened = timeout(request_timeout(), call).await.map_err(|_| failover.timed_out())?;
         let mut responses = opened.map_err(|status| members.failed(status))?;
-        while let Some(response) = responses.message().await.map_err(|status| members.failed(status))? {
+        while let Some(part) = responses.next().await.map_err(|status| members.failed(status))? {
+            let Part { message: response, is_last, .. } = part;
             let WatchResponse { header, created, canceled, compact_revision, cancel_reason, events, .. } =
                 response;
             if canceled && compact_revision > 0 {
@@ -206,17 +216,26 @@ impl Watch {
             }
             failover.succeeded();
             cursor.is_connected = true;
-            let output = events.iter().flat_map(|event| self.output(event, cursor.group));
-            if let Err(status) = print(&output.collect::<Vec<_>>()) {
+            let mut output = Vec::new();
+            for event in &events {
+                if cursor.next.pass(event.kv.as_ref().map_or(0, |kv| kv.mod_revision)) {
+                    output.extend(self.output(event, cursor.group));
+                }
+            }
+            if let Err(status) = print(&output) {
                 return Ok(status);
+            }
+            // Only a whole response is known to end with a whole revision.
+            if !is_last {
+                continue;
             }
             // The header of a catch-up may be ahead of its events, and that of `created` ahead of the start.
             let seen = match events.last().and_then(|event| event.kv.as_ref()) {
                 Some(last) => last.mod_revision,
-                None if created && cursor.next > 0 => continue,
+                None if created && cursor.next.revision() > 0 => continue,
                 None => revision(header.as_ref()).unwrap_or(0),
             };
-            cursor.next = seen.saturating_add(1).max(cursor.next);
+            cursor.next.complete(seen);
         }
         Err(ClientError::Rejected(Status::unavailable("the member has ended the watch")))
     }
@@ -231,13 +250,13 @@ impl Watch {
             text.extend(key_value_lines(kv));
         }
         let object = EventJson { r#type, kv: kv.map(Into::into), prev_kv: prev_kv.map(Into::into), group };
-        self.keys.options.output(&object, text)
+        self.keys.options.ordered_output(&object, text)
     }
 }
 
 impl std::fmt::Display for Cursor {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "revision {}", self.next)?;
+        write!(f, "revision {}", self.next.revision())?;
         self.group.map_or(Ok(()), |group| write!(f, " of group {group}"))
     }
 }

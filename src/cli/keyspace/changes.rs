@@ -64,7 +64,7 @@ impl From<machine::Event> for Change {
 }
 
 /// How far the changes have been passed on.
-struct Cursor {
+pub(crate) struct Cursor {
     /// The first revision that may be incomplete, and how many of its changes are done.
     revision: i64,
     done: usize,
@@ -73,10 +73,31 @@ struct Cursor {
 }
 
 impl Cursor {
+    pub(crate) fn at(revision: i64) -> Cursor {
+        Cursor { revision, done: 0, repeated: 0 }
+    }
+
+    /// The first revision that may be incomplete.
+    pub(crate) fn revision(&self) -> i64 {
+        self.revision
+    }
+
+    /// Prepares for a new stream, which starts at that revision.
+    pub(crate) fn rewind(&mut self) {
+        self.repeated = self.done;
+    }
+
+    /// Records that all changes up to this revision have been passed.
+    pub(crate) fn complete(&mut self, revision: i64) {
+        if revision >= self.revision {
+            *self = Cursor::at(revision.saturating_add(1));
+        }
+    }
+
     /// Moves past a change of this revision. Returns whether it is new.
-    fn pass(&mut self, revision: i64) -> bool {
+    pub(crate) fn pass(&mut self, revision: i64) -> bool {
         if revision > self.revision {
-            *self = Cursor { revision, done: 0, repeated: 0 };
+            *self = Cursor::at(revision);
         }
         if self.repeated > 0 {
             self.repeated -= 1;
@@ -98,7 +119,7 @@ impl Keyspace<'_> {
         take: &mut dyn FnMut(Change) -> Result<(), E>,
     ) -> Result<Option<i64>, E> {
         let (first, last) = revisions.into_inner();
-        let mut cursor = Cursor { revision: first, done: 0, repeated: 0 };
+        let mut cursor = Cursor::at(first);
         let mut stream = None;
         let mut heard_at = Instant::now();
         while cursor.revision <= last {
@@ -106,7 +127,7 @@ impl Keyspace<'_> {
                 Ok(response) => response,
                 Err(error) => {
                     stream = None;
-                    cursor.repeated = cursor.done;
+                    cursor.rewind();
                     self.recover(error, heard_at).await?;
                     continue;
                 }
@@ -128,8 +149,8 @@ impl Keyspace<'_> {
                     take(change)?;
                 }
             }
-            if !response.fragment && reached >= cursor.revision {
-                cursor = Cursor { revision: reached + 1, done: 0, repeated: 0 };
+            if !response.fragment {
+                cursor.complete(reached);
             }
         }
         Ok(None)
@@ -191,9 +212,9 @@ mod tests {
 
     #[test]
     fn a_new_stream_repeats_no_change_of_a_half_read_revision() {
-        let mut cursor = Cursor { revision: 2, done: 0, repeated: 0 };
+        let mut cursor = Cursor::at(2);
         assert_eq!([3, 5, 5].map(|revision| cursor.pass(revision)), [true; 3]);
-        cursor.repeated = cursor.done;
+        cursor.rewind();
         assert_eq!([5, 5, 5, 6].map(|revision| cursor.pass(revision)), [false, false, true, true]);
     }
 }

@@ -6,20 +6,20 @@ mod pager;
 use std::time::Duration;
 
 use prost::Message;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 use tonic::{Code, Request};
 
-pub(crate) use self::changes::Change;
+pub(crate) use self::changes::{Change, Cursor};
 pub(crate) use self::pager::Pager;
 use super::shards::{pinned, unless_unsharded};
-use crate::server::client::{ClientError, Endpoints, Failover, call, request_timeout};
+use crate::server::client::{ClientError, Endpoints, Failover};
 use crate::server::proto::{KeyValue, RangeRequest, RangeResponse, ResponseHeader, method};
 
 /// How long a call is repeated.
 const RETRY_TIME: Duration = Duration::from_secs(60);
 
 /// A longer response fails before it is received. One key is shorter.
-const RESPONSE_BYTES_MAX: usize = 16 << 20;
+pub(crate) const RESPONSE_BYTES_MAX: usize = 16 << 20;
 
 /// A range of keys in a running cluster.
 pub(crate) struct Keyspace<'a> {
@@ -116,16 +116,9 @@ impl<'a> Keyspace<'a> {
         I: Message + Clone + 'static,
         O: Message + Default + 'static,
     {
-        let connection = self.failover.channel().await?.with_response_limit(RESPONSE_BYTES_MAX);
-        let answer = timeout(
-            request_timeout(),
-            call::<I, O>(connection, method, pinned(Request::new(request), self.group)),
-        )
-        .await;
-        let response =
-            answer.map_err(|_| self.failover.timed_out())?.map_err(|status| self.members.failed(status))?;
-        self.failover.succeeded();
-        Ok(response)
+        self.failover
+            .call_limited(method, pinned(Request::new(request), self.group), RESPONSE_BYTES_MAX)
+            .await
     }
 
     /// Moves on to the next member, unless a retry cannot help or the time for it is over.

@@ -3,6 +3,7 @@
 pub(crate) mod entries;
 pub(crate) mod escape;
 pub(crate) mod json;
+pub(super) mod list;
 pub(super) mod member_table;
 pub(super) mod preview;
 pub(super) mod table;

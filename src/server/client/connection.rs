@@ -113,6 +113,10 @@ impl Connection {
         self.session.iter().for_each(|session| *session.latest() = None);
     }
 
+    pub(super) fn channel(&self) -> Channel {
+        self.channel.clone()
+    }
+
     pub(super) async fn ready(&self) -> Result<Grpc<Channel>, Status> {
         let mut client = Grpc::new(self.channel.clone()).max_decoding_message_size(self.response_bytes_max);
         client.ready().await.map_err(|error| Status::from_error(error.into()))?;

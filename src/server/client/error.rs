@@ -32,6 +32,9 @@ pub(crate) enum ClientError {
     /// A write timed out. It is not retried, because it may have taken effect.
     #[error("{address} did not answer within {} s: the request may have taken effect", request_timeout().as_secs_f64())]
     OutcomeUnknown { address: String },
+    /// A [`Reply`](super::Reply) has failed after its first part.
+    #[error("the member has carried out the request, but its reply broke off: {}", break_cause(.0))]
+    Broken(#[source] Status),
 }
 
 impl ClientError {
@@ -48,6 +51,26 @@ impl ClientError {
     /// Whether a rate limit has refused the call. The same call may then succeed later, at the same member.
     pub(crate) fn is_over_rate(&self) -> bool {
         matches!(self, ClientError::Rejected(status) if !rate_hint(status).is_empty())
+    }
+
+    /// Whether every member would give the same error.
+    pub(crate) fn is_permanent(&self) -> bool {
+        match self {
+            ClientError::Endpoint(_) => true,
+            ClientError::Rejected(status) => matches!(
+                status.code(),
+                Code::InvalidArgument
+                    | Code::OutOfRange
+                    | Code::FailedPrecondition
+                    | Code::Unimplemented
+                    | Code::PermissionDenied
+                    | Code::Unauthenticated
+            ),
+            ClientError::Unreachable(_)
+            | ClientError::Transport { .. }
+            | ClientError::OutcomeUnknown { .. }
+            | ClientError::Broken(_) => false,
+        }
     }
 
     /// Whether the member refused the caller.
@@ -138,6 +161,12 @@ fn message(status: &Status) -> String {
         Some((_, code)) => format!("the endpoint answers with HTTP {code} instead of gRPC: {WRONG_PORT}"),
         None => status.message().to_owned(),
     }
+}
+
+/// A member that resets a reply cannot say why, so this names the usual reason too.
+fn break_cause(status: &Status) -> String {
+    let cause = status.source().map_or(status.message().to_owned(), |source| root_cause(source).to_string());
+    format!("{cause}. If the output has a slow reader, write it to a file instead")
 }
 
 fn describe_all(failures: &[(String, Unreachable)]) -> String {

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use prost::Message;
 use tokio::time::{Instant, sleep, timeout};
+use tonic::Request;
 use tonic::metadata::MetadataValue;
-use tonic::{Code, Request};
 
 use super::{CONNECT_TIMEOUT, ClientError, Connection, Endpoints, Unreachable, call, request_timeout};
 use crate::server::proto::metadata;
@@ -63,7 +63,22 @@ impl<'a> Failover<'a> {
         I: Message + Clone + 'static,
         O: Message + Default + 'static,
     {
-        let answer = timeout(request_timeout(), call::<I, O>(self.channel().await?, method, request)).await;
+        self.call_limited(method, Request::new(request), usize::MAX).await
+    }
+
+    /// As [`Failover::call`]. A longer response fails before it is received.
+    pub(crate) async fn call_limited<I, O>(
+        &mut self,
+        method: &'static str,
+        request: Request<I>,
+        response_bytes_max: usize,
+    ) -> Result<O, ClientError>
+    where
+        I: Message + Clone + 'static,
+        O: Message + Default + 'static,
+    {
+        let connection = self.channel().await?.with_response_limit(response_bytes_max);
+        let answer = timeout(request_timeout(), call::<I, O>(connection, method, request)).await;
         let response = answer.map_err(|_| self.timed_out())?.map_err(|status| self.members.failed(status))?;
         self.succeeded();
         Ok(response)
@@ -119,7 +134,7 @@ impl<'a> Failover<'a> {
         &mut self,
         mut error: ClientError,
     ) -> Result<Option<ClientError>, ClientError> {
-        if is_permanent(&error) {
+        if error.is_permanent() {
             return Err(error);
         }
         // The member is healthy. A command that has been served before keeps trying, as it does during an outage.
@@ -158,24 +173,6 @@ impl<'a> Failover<'a> {
             }
         }
         if self.failures == count { Err(error) } else { Ok(None) }
-    }
-}
-
-fn is_permanent(error: &ClientError) -> bool {
-    match error {
-        ClientError::Endpoint(_) => true,
-        ClientError::Rejected(status) => matches!(
-            status.code(),
-            Code::InvalidArgument
-                | Code::OutOfRange
-                | Code::FailedPrecondition
-                | Code::Unimplemented
-                | Code::PermissionDenied
-                | Code::Unauthenticated
-        ),
-        ClientError::Unreachable(_) | ClientError::Transport { .. } | ClientError::OutcomeUnknown { .. } => {
-            false
-        }
     }
 }
 

@@ -6,6 +6,8 @@
 //! Two policies choose among several members. [`submit`] sends one request to the first member that answers. It never
 //! repeats a write that may have taken effect. [`Failover`] keeps a long-running command at one member until that
 //! member fails, so its calls must be safe to repeat.
+//!
+//! A response that grows with the store is read in parts: as a [`Reply`], or as the [`Parts`] of a stream.
 
 mod access;
 mod connection;
@@ -16,6 +18,7 @@ mod error;
 mod failover;
 mod login;
 pub(crate) mod messages;
+mod parts;
 mod saved;
 mod timeouts;
 mod token;
@@ -44,6 +47,7 @@ use self::encoded::{Encoded, decode, encode};
 pub(crate) use self::error::{ClientError, EndpointError, Unreachable, lacks_port};
 pub(crate) use self::failover::{Failover, NO_LEADER, requiring_leader};
 pub(crate) use self::login::{Login, Secret};
+pub(crate) use self::parts::{Part, Parts, Reply};
 use self::timeouts::{CONNECT_TIMEOUT, TIMEOUT};
 pub(crate) use self::timeouts::{command_timeout, request_timeout, set_command_timeout};
 pub(crate) use self::token::{Token, is_denied, needs_login};
@@ -345,6 +349,17 @@ async fn submit_encoded(
     method: &'static str,
     request: Request<Bytes>,
 ) -> Result<Bytes, ClientError> {
+    let call = |connection, request| call_encoded(connection, method, request);
+    submit_with(members, method, request, call).await.map(Response::into_inner)
+}
+
+/// Chooses the member for `call`, and limits its time.
+async fn submit_with<T, F: Future<Output = Result<T, Status>>>(
+    members: &Endpoints,
+    method: &'static str,
+    request: Request<Bytes>,
+    call: impl Fn(Connection, Request<Bytes>) -> F,
+) -> Result<T, ClientError> {
     let (metadata, extensions, message) = request.into_parts();
     let mut reachable = Reachable::of(members);
     loop {
@@ -356,9 +371,8 @@ async fn submit_encoded(
         };
         login.map_err(|status| members.failed(status))?;
         let request = Request::from_parts(metadata.clone(), extensions.clone(), message.clone());
-        match timeout(reachable.time_left().unwrap_or(TIMEOUT), call_encoded(channel, method, request)).await
-        {
-            Ok(answer) => return answer.map(Response::into_inner).map_err(|status| members.failed(status)),
+        match timeout(reachable.time_left().unwrap_or(TIMEOUT), call(channel, request)).await {
+            Ok(answer) => return answer.map_err(|status| members.failed(status)),
             Err(_) if READS.contains(&method) => reachable.skip(address),
             Err(_) => return Err(ClientError::OutcomeUnknown { address: address.clone() }),
         }

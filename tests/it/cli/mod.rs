@@ -9,6 +9,7 @@ mod escapes;
 mod first_day;
 mod history_commands;
 mod logins;
+mod long_replies;
 mod operators;
 mod repair_commands;
 mod restore;
