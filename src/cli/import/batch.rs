@@ -46,10 +46,14 @@ impl Batch {
         full
     }
 
+    /// Whether the batch has space for all of these writes.
+    pub(super) fn fits(&self, writes: &[Write]) -> bool {
+        self.writes.len() + writes.len() <= TXN_OPS_MAX
+            && self.size_bytes + writes.iter().map(size_bytes).sum::<usize>() <= BYTES_MAX
+    }
+
     fn take_unless_fits(&mut self, writes: &[Write]) -> Option<Batch> {
-        let fits = self.writes.len() + writes.len() <= TXN_OPS_MAX
-            && self.size_bytes + writes.iter().map(size_bytes).sum::<usize>() <= BYTES_MAX;
-        (!fits && !self.is_empty()).then(|| mem::take(self))
+        (!self.fits(writes) && !self.is_empty()).then(|| mem::take(self))
     }
 
     /// The leases that must exist first.

@@ -5,18 +5,18 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use prost::Message;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
-use tonic::{Code, Status, Streaming};
+use tonic::{Code, Request, Status};
 
 use super::batch::Content;
 use super::{Error, Progress, Report, Side};
-use crate::cli::keyspace::Pager;
+use crate::cli::keyspace::{Pager, RESPONSE_BYTES_MAX};
 use crate::cli::shards::unless_unsharded;
 use crate::server::client::{
-    ClientError, Endpoints, Failover, call, call_streaming, request_timeout, requiring_leader,
+    ClientError, Endpoints, Failover, Part, Parts, call, request_timeout, requiring_leader,
 };
 use crate::server::proto::watch_request::RequestUnion;
 use crate::server::proto::{
-    Event, KeyValue, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest, LeaseLeasesResponse,
+    KeyValue, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest, LeaseLeasesResponse,
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, RangeRequest, RangeResponse, ResponseHeader,
     WatchCreateRequest, WatchRequest, WatchResponse, method,
 };
@@ -207,7 +207,7 @@ impl<'a> Cluster<'a> {
     }
 
     /// Watches all keys.
-    pub(super) async fn watch(&mut self, start_revision: i64) -> Result<Streaming<WatchResponse>, Error> {
+    pub(super) async fn watch(&mut self, start_revision: i64) -> Result<Parts, Error> {
         loop {
             // A source that was restored meanwhile would serve the watch, but with other events.
             self.revision().await?;
@@ -218,27 +218,29 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    async fn open_watch(&mut self, start_revision: i64) -> Result<Streaming<WatchResponse>, ClientError> {
+    async fn open_watch(&mut self, start_revision: i64) -> Result<Parts, ClientError> {
         let create =
             WatchCreateRequest { key: vec![0], range_end: vec![0], start_revision, ..Default::default() };
         let request =
             requiring_leader(WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) });
-        let call = call_streaming(self.failover.channel().await?, method::watch::WATCH, request);
+        // One revision may be larger than the memory. etcd would take quadratic time to divide it into fragments.
+        let call = Parts::call(self.failover.channel().await?, method::watch::WATCH, request);
         let opened = timeout(request_timeout(), call).await.map_err(|_| self.failover.timed_out())?;
         opened.map_err(|status| self.members.failed(status))
     }
 
-    /// The events in a message of a watch, or `None` if the watch must be opened again.
-    pub(super) async fn events(
+    /// Checks what a watch has received. Returns `None` if the watch must be opened again.
+    pub(super) async fn accept(
         &mut self,
-        message: Result<Option<WatchResponse>, Status>,
-    ) -> Result<Option<Vec<Event>>, Error> {
-        match message
-            .and_then(|message| message.ok_or_else(|| Status::unavailable("the member has ended the watch")))
+        received: Result<Option<Part<WatchResponse>>, Status>,
+    ) -> Result<Option<Part<WatchResponse>>, Error> {
+        match received
+            .and_then(|part| part.ok_or_else(|| Status::unavailable("the member has ended the watch")))
         {
-            Ok(response) if response.compact_revision > 0 => Err(Error::Compacted),
-            Ok(response) if response.canceled => Err(Error::WatchCancelled(response.cancel_reason)),
-            Ok(response) => self.check_header(response.header.as_ref()).map(|_| Some(response.events)),
+            Ok(part) if part.message.compact_revision > 0 => Err(Error::Compacted),
+            Ok(part) if part.message.canceled => Err(Error::WatchCancelled(part.message.cancel_reason)),
+            Ok(part) if part.is_first => self.check_header(part.message.header.as_ref()).map(|_| Some(part)),
+            Ok(part) => Ok(Some(part)),
             Err(status) => self.recover(self.members.failed(status)).await.map(|()| None),
         }
     }
@@ -261,13 +263,20 @@ impl Scan {
         while self.page.is_empty()
             && let Some(request) = self.pager.request()
         {
-            match cluster.failover.call::<_, RangeResponse>(method::kv::RANGE, request).await {
+            // Large values may follow small ones. A single key is copied whatever its size.
+            let bytes_max = if request.limit > 1 { RESPONSE_BYTES_MAX } else { usize::MAX };
+            let request = Request::new(request);
+            match cluster
+                .failover
+                .call_limited::<_, RangeResponse>(method::kv::RANGE, request, bytes_max)
+                .await
+            {
                 Ok(page) => {
                     cluster.check_header(page.header.as_ref())?;
                     self.pager.advance(&page);
                     self.page = page.kvs.into();
                 }
-                // The page may have been too large, for a limit of the member or for the timeout.
+                // The page may have been too large, for a limit or for the timeout.
                 Err(error) if self.pager.shrink(&error) => {}
                 Err(error) => cluster.recover(error).await?,
             }

@@ -21,12 +21,11 @@ use std::time::Duration;
 
 use serde::Serialize;
 use tokio::time::{Instant, sleep, timeout_at};
-use tonic::Streaming;
 
 use self::batch::{Batch, Write};
 use self::cluster::{Cluster, Scan};
 use self::leases::Leases;
-use crate::server::client::{ClientError, Endpoints};
+use crate::server::client::{ClientError, Endpoints, Part, Parts};
 use crate::server::proto::event::EventType;
 use crate::server::proto::{Response, TxnResponse, WatchResponse, method};
 
@@ -147,6 +146,14 @@ struct Import<'a> {
     written: i64,
 }
 
+/// A watch of the source.
+struct Watch {
+    parts: Parts,
+    /// The revision whose events are arriving, and those of its writes that are in no batch yet.
+    revision: i64,
+    writes: Vec<Write>,
+}
+
 /// What a pass over both clusters does with a difference.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Pass {
@@ -247,41 +254,57 @@ impl Import<'_> {
     }
 
     /// Applies events up to `goal`, for about one [`CHECK_INTERVAL`] at most. Clears `watch` if it fails.
-    async fn apply_events(
-        &mut self,
-        watch: &mut Option<Streaming<WatchResponse>>,
-        goal: i64,
-    ) -> Result<(), Error> {
-        let mut responses = match watch.take() {
-            Some(responses) => responses,
+    async fn apply_events(&mut self, watch: &mut Option<Watch>, goal: i64) -> Result<(), Error> {
+        let mut open = match watch.take() {
+            Some(open) => open,
             // Older versions of etcd omit the deletes of the compacted revision. So the watch starts one revision
             // early, and fails if the first needed revision is the compacted one.
-            None => self.source.watch(self.applied).await?,
+            None => Watch { parts: self.source.watch(self.applied).await?, revision: 0, writes: Vec::new() },
         };
         let mut batch = Batch::default();
         let deadline = Instant::now() + CHECK_INTERVAL;
         while self.applied < goal && Instant::now() < deadline {
             let until = if batch.is_empty() { deadline } else { Instant::now() + LINGER };
-            let Ok(message) = timeout_at(until, responses.message()).await else {
+            let Ok(received) = timeout_at(until, open.parts.next()).await else {
                 self.write(std::mem::take(&mut batch)).await?;
                 continue;
             };
-            let Some(events) = self.source.events(message).await? else { return self.write(batch).await };
-            let mut changes =
-                events.into_iter().filter_map(|event| Some((event.r#type(), event.kv?))).peekable();
-            // A response holds whole revisions.
-            while let Some(revision) = changes.peek().map(|(_, kv)| kv.mod_revision) {
-                let writes = std::iter::from_fn(|| changes.next_if(|(_, kv)| kv.mod_revision == revision))
-                    .map(|(kind, kv)| (kv.key, (kind == EventType::Put).then_some((kv.value, kv.lease))))
-                    .collect();
-                if revision > self.applied {
-                    self.add(&mut batch, writes).await?;
-                    self.applied = revision;
-                }
+            let Some(part) = self.source.accept(received).await? else { return self.write(batch).await };
+            self.add_events(&mut batch, &mut open, part).await?;
+            // A revision that no transaction can hold need not wait for its end. But the target must have nothing of a
+            // revision after the goal, because it may be compared with the source then.
+            if open.revision <= goal && !Batch::default().fits(&open.writes) {
+                self.add(&mut batch, std::mem::take(&mut open.writes)).await?;
             }
         }
-        *watch = Some(responses);
+        *watch = Some(open);
         self.write(batch).await
+    }
+
+    /// Adds the revisions that end in this part to the batch, and leaves the rest in `watch`.
+    async fn add_events(
+        &mut self,
+        batch: &mut Batch,
+        watch: &mut Watch,
+        part: Part<WatchResponse>,
+    ) -> Result<(), Error> {
+        for event in part.message.events {
+            let is_put = event.r#type() == EventType::Put;
+            let Some(kv) = event.kv.filter(|kv| kv.mod_revision > self.applied) else { continue };
+            if kv.mod_revision != watch.revision {
+                self.end_revision(batch, watch).await?;
+                watch.revision = kv.mod_revision;
+            }
+            watch.writes.push((kv.key, is_put.then_some((kv.value, kv.lease))));
+        }
+        // A response holds whole revisions.
+        if part.is_last { self.end_revision(batch, watch).await } else { Ok(()) }
+    }
+
+    async fn end_revision(&mut self, batch: &mut Batch, watch: &mut Watch) -> Result<(), Error> {
+        self.add(batch, std::mem::take(&mut watch.writes)).await?;
+        self.applied = self.applied.max(watch.revision);
+        Ok(())
     }
 
     async fn add(&mut self, batch: &mut Batch, writes: Vec<Write>) -> Result<(), Error> {

@@ -163,3 +163,31 @@ fn an_import_compares_the_leases_themselves() {
     assert_eq!(running.wait().code(), Some(1));
     assert!(running.errors().contains("the target has changed"));
 }
+
+#[test]
+#[ignore = "gate"]
+fn long_responses_of_etcd_are_read_in_parts() {
+    let Some(scratch) = scratch("parts") else { return };
+    let etcd = Server::etcd(scratch.path(), "etcd");
+    let target = Server::dkv(scratch.path(), "dkv", "");
+    let mut running = Process::start("the import", &mut import(&etcd, &target, "--json"));
+    wait_until_caught_up(&mut running, &etcd);
+    let long = "k".repeat(8000);
+    for round in 0..3 {
+        let puts = String::from_iter((0..60).map(|at| format!("put k/{round}/{at}/{long} v\n")));
+        etcd.run_with_input("txn", &format!("\n{puts}\n\n"));
+    }
+    wait_until_caught_up(&mut running, &etcd);
+    assert_equal(&etcd, &target);
+
+    // etcd sends the count after the keys.
+    let listed = parse(&etcd.run_dkv("get k/ --prefix --limit 100 --json"));
+    assert_eq!(listed["count"], 180);
+    assert_eq!(listed["kvs"].as_array().map(Vec::len), Some(100));
+
+    etcd.run("del k/ --prefix");
+    etcd.run("put last 1");
+    running.interrupt();
+    assert!(running.wait().success());
+    assert_equal(&etcd, &target);
+}
