@@ -17,7 +17,6 @@ use crate::cli::request::{RequestOptions, TextOrBytes, run};
 use crate::cli::snapshot_file::{EtcdOptions, SnapshotFile, progress};
 use crate::core::machine::read_items;
 use crate::server::client::{ClientError, Endpoints};
-use crate::server::node::EngineOptions;
 use crate::server::node::breakdown::Space;
 use crate::server::proto::dkv::{SpaceRequest, SpaceResponse, SpaceRow};
 use crate::server::proto::method;
@@ -102,8 +101,7 @@ pub(super) fn du(du: &Du) -> ExitCode {
 }
 
 fn add_file(space: &mut Space, path: &Path, scratch_dir: Option<&Path>) -> Result<(), DuError> {
-    let options =
-        EtcdOptions { cache_bytes: EngineOptions::CACHE_BYTES, ..EtcdOptions::of_client(scratch_dir) };
+    let options = EtcdOptions::of_client(scratch_dir);
     let failed = |source| DuError::File { path: path.to_owned(), source };
     let (file, summary) = SnapshotFile::open(path, &options).map_err(failed)?;
     let added = match &file {

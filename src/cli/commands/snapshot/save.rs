@@ -15,7 +15,6 @@ use crate::core::kv::View;
 use crate::server::client::{
     ClientError, Endpoints, Reachable, call, request_timeout, requiring_leader, stream,
 };
-use crate::server::node::EngineOptions;
 use crate::server::node::disk::{create_for_owner, sync_parent};
 use crate::server::proto::{MemberListRequest, MemberListResponse, SnapshotResponse, method};
 
@@ -57,12 +56,7 @@ pub(super) async fn save(Save { file, endpoints: members }: &Save) -> Result<Vec
             report(received_bytes, received_bytes.saturating_add(message.remaining_bytes));
         }
         out.sync_all().map_err(here)?;
-        let options = EtcdOptions {
-            skips_hash: false,
-            cache_bytes: EngineOptions::CACHE_BYTES,
-            scratch_parent: nearest_directory(file),
-            may_fall_back: true,
-        };
+        let options = EtcdOptions { scratch_parent: nearest_directory(file), ..EtcdOptions::of_client(None) };
         let (_, saved) = SnapshotFile::open(&writing, &options).map_err(io_error(&writing))?;
         fs::rename(&writing, file).and_then(|()| sync_parent(file)).map_err(here)?;
         let revision = saved.head.position().revision.0;
