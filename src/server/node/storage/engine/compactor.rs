@@ -48,8 +48,9 @@ pub(super) fn usual_strategy() -> Leveled {
 
 /// The free space that a strategy's next compaction needs. `None` if it has nothing to do.
 fn needed_bytes(versions: &Versions, strategy: &Leveled) -> Option<u64> {
-    let version = versions.tree.current_version();
-    match strategy.choose(&version, versions.tree.tree_config(), &Default::default()) {
+    let version = versions.tree().current_version();
+    let choice = strategy.choose(&version, versions.tree().tree_config(), &Default::default());
+    match choice {
         Choice::DoNothing => None,
         Choice::Move(_) | Choice::Drop(_) => Some(0),
         Choice::Merge(input) => {
@@ -149,8 +150,8 @@ impl Compactor {
                 let cause = self.shared.failure.get().map_or("a panic".to_owned(), io::Error::to_string);
                 return Err(io::Error::other(format!("a compaction failed: {cause}")));
             }
-            let has_room = versions.tree.l0_run_count() < LEVEL_0_RUNS_MAX
-                && versions.tree.current_version().l0().size() < LEVEL_0_BYTES_MAX;
+            let has_room = versions.tree().l0_run_count() < LEVEL_0_RUNS_MAX
+                && versions.tree().current_version().l0().size() < LEVEL_0_BYTES_MAX;
             // If no compaction is due, only further runs can make one so.
             if has_room || needed_bytes(versions, &usual_strategy()).is_none() {
                 return Ok(());

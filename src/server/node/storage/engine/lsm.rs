@@ -8,9 +8,9 @@
 //! the same keyspace, are written once and atomically with it.
 //!
 //! fjall limits the length of keys. A longer key is stored as its first [`PREFIX_BYTES`] and its SHA-256, with the rest
-//! of the key before the row. A scan sorts the keys that share such a prefix in memory, and then looks up each row.
+//! of the key before the row. A scan sorts the keys that share such a prefix by a short [`Rank`] of each, and then looks
+//! up each row.
 
-use std::collections::BTreeSet;
 use std::iter::Peekable;
 use std::ops::Bound;
 use std::os::unix::fs::MetadataExt;
@@ -20,16 +20,17 @@ use std::{fs, io, iter};
 
 use fjall::config::{PartitioningPolicy, PinningPolicy};
 use fjall::{CompressionType, Database, KeyspaceCreateOptions, KvPair, KvSeparationOptions};
-use lsm_tree::{AbstractTree, AnyIngestion, Guard, SeqNo};
+use lsm_tree::{AbstractTree, AnyIngestion, SeqNo};
 use nix::sys::resource::{Resource, getrlimit};
 use sha2::{Digest, Sha256};
 use xxhash_rust::xxh3::xxh3_128;
 
+use super::block_size::{self, RowSize};
 use super::compactor::{Compactor, Signal, usual_strategy};
 use super::layer::batch_bytes;
 use super::options::Options;
 use super::store::{Role, Rows, Tree, TreeView, Write, decode_row, encode_row};
-use super::versions::{Settings, Versions, failure};
+use super::versions::{Pairs, Settings, Versions, failure};
 use crate::core::codec::{Reader, Writer};
 use crate::core::kv::Key;
 use crate::core::machine::{IndexRow, Sizes};
@@ -49,8 +50,11 @@ const KEYSPACE_DIRECTORIES: [&str; 2] = ["keyspaces/0", "keyspaces/1"];
 /// The longest key that is stored as it is.
 const PREFIX_BYTES: usize = 16 << 10;
 
-/// The settings of the keyspace. Indexes and Bloom filters are in small blocks in the cache, so memory does not grow with
-/// the data.
+/// The four words of a row.
+const WORDS_BYTES: usize = 32;
+
+/// The settings of the keyspace. Indexes and Bloom filters are in small blocks in the cache. Only their top levels are
+/// always in memory, which [`block_size`] keeps small.
 pub(crate) fn keyspace_options() -> KeyspaceCreateOptions {
     KeyspaceCreateOptions::default()
         .index_block_partitioning_policy(PartitioningPolicy::all(true))
@@ -65,6 +69,16 @@ fn stored_key(key: &[u8]) -> Vec<u8> {
         [&key[..PREFIX_BYTES], &Sha256::digest(key)].concat()
     } else {
         key.to_vec()
+    }
+}
+
+/// The most that a write takes in a table. A larger value goes to a blob file.
+fn row_size(write: &Write) -> RowSize {
+    let (key, row) = write;
+    let value_bytes = row.as_ref().map_or(0, |row| WORDS_BYTES + row.inline_bytes());
+    RowSize {
+        key_bytes: key.len().min(PREFIX_BYTES) as u64,
+        value_bytes: value_bytes.min(Sizes::PRODUCTION.apart_bytes_min) as u64,
     }
 }
 
@@ -124,7 +138,7 @@ fn prepare(path: &Path, options: Options) -> io::Result<Settings> {
     let keyspace = database.keyspace(KEYSPACE, settings).map_err(failure)?;
     // fjall does not sync the names of the keyspaces.
     sync_parent(keyspace.path())?;
-    Ok(Settings::of(&keyspace.tree, options.cache_bytes, cached_files))
+    Ok(Settings::of(&keyspace.tree, options.cache_bytes, cached_files, block_size::read(path)?))
 }
 
 /// Keeps other processes and other members of this process out of a store.
@@ -151,6 +165,7 @@ pub(super) struct Lsm {
     versions: Arc<Versions>,
     path: PathBuf,
     role: Arc<Role>,
+    cache_bytes: u64,
     _lock: Lock,
 }
 
@@ -165,7 +180,19 @@ impl Lsm {
         let lock = Lock::take(&path)?;
         let versions = Arc::new(Versions::open(settings)?);
         let compactor = Compactor::start(Arc::clone(&versions), Arc::clone(&role))?;
-        Ok(Lsm { compactor, versions, path, role, _lock: lock })
+        Ok(Lsm { compactor, versions, path, role, cache_bytes: options.cache_bytes, _lock: lock })
+    }
+
+    /// Enlarges the blocks if the tables would take too much memory with this batch.
+    fn fit_blocks(&self, batch: &[Write]) -> io::Result<()> {
+        let used_bytes = self.versions.tree().pinned_block_index_size() as u64;
+        let current = self.versions.block_bytes();
+        let chosen = block_size::choose(current, used_bytes, self.cache_bytes, batch.iter().map(row_size));
+        if chosen > current {
+            block_size::record(&self.path, chosen)?;
+            self.versions.set_block_bytes(chosen);
+        }
+        Ok(())
     }
 
     fn fill(&self, ingestion: &mut AnyIngestion<'_>, batch: &[Write]) -> lsm_tree::Result<()> {
@@ -196,6 +223,7 @@ impl Tree for Lsm {
         self.role.with_space(|| {
             self.compactor.admit()?;
             require_space(&self.path, 2 * batch_bytes)?;
+            self.fit_blocks(batch)?;
             let ingest = || self.versions.ingest(|ingestion| self.fill(ingestion, batch));
             self.role.monitor.pulse.during(ingest)?;
             self.compactor.signal.send();
@@ -216,51 +244,106 @@ impl Tree for Lsm {
     }
 
     fn lasting_bytes(&self) -> io::Result<u64> {
-        Ok(self.versions.tree.disk_space())
+        Ok(self.versions.tree().disk_space())
+    }
+
+    fn resident_bytes(&self) -> u64 {
+        let version = self.versions.tree().current_version();
+        let mut resident_bytes = 0;
+        for table in version.iter_tables() {
+            let keys = &table.metadata.key_range;
+            let filter_bytes = table.regions.filter_tli.map_or(0, |top_level| top_level.size() as usize);
+            resident_bytes +=
+                table.pinned_block_index_size() + filter_bytes + keys.min().len() + keys.max().len();
+        }
+        resident_bytes as u64
     }
 
     fn tombstones(&self) -> u64 {
-        self.versions.tree.tombstone_count()
+        self.versions.tree().tombstone_count()
     }
 
     fn compacts_values(&self) -> bool {
-        self.versions.tree.tree_config().kv_separation_opts.is_none()
+        self.versions.tree().tree_config().kv_separation_opts.is_none()
     }
 
     fn cache_reads(&self) -> [u64; 2] {
-        let metrics = self.versions.tree.metrics();
+        let tree = self.versions.tree();
+        let metrics = tree.metrics();
         [metrics.block_load_cached_count() as u64, metrics.block_load_io_count() as u64]
     }
 }
 
-/// The part of a long key after its prefix. The versions of a key differ only in their tails, and share one stem.
-struct Suffix {
-    stem: Arc<[u8]>,
-    tail: Vec<u8>,
+/// Where a long key stands among those with its prefix, in a few bytes. Keys with different ranks are in the order of their
+/// ranks. Ranks compare only if they have the same *pivot*, which is one of those keys.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    /// The longer a key agrees with the pivot, the closer to it it stands.
+    position: usize,
+    /// The first bytes after that agreement. Only the pivot itself has none at its position.
+    next_bytes: Vec<u8>,
 }
 
-impl Suffix {
-    /// Enough for the revision and the sequence at the end of a key in the history.
-    const TAIL_BYTES: usize = 12;
+impl Rank {
+    /// Enough for the revision and the sequence that tell the versions of a key apart.
+    const NEXT_BYTES_MAX: usize = 24;
 
-    fn new(bytes: &[u8], stems: &mut BTreeSet<Arc<[u8]>>) -> Suffix {
-        let (stem, tail) = bytes.split_at(bytes.len().saturating_sub(Suffix::TAIL_BYTES));
-        let stem = stems.get(stem).cloned().unwrap_or_else(|| stem.into());
-        stems.insert(Arc::clone(&stem));
-        Suffix { stem, tail: tail.to_vec() }
-    }
-
-    fn after(&self, prefix: &[u8]) -> Vec<u8> {
-        [prefix, &self.stem, &self.tail].concat()
-    }
-
-    fn compare(&self, other: &Suffix) -> std::cmp::Ordering {
-        if Arc::ptr_eq(&self.stem, &other.stem) {
-            self.tail.cmp(&other.tail)
-        } else {
-            self.after(&[]).cmp(&other.after(&[]))
+    fn of(suffix: &[u8], pivot: &[u8]) -> Rank {
+        let shared = shared_length(suffix, pivot);
+        let rest = &suffix[shared..];
+        let is_before = rest < &pivot[shared..];
+        Rank {
+            position: if is_before { shared } else { usize::MAX - shared },
+            next_bytes: rest[..rest.len().min(Rank::NEXT_BYTES_MAX)].to_vec(),
         }
     }
+}
+
+/// The length of the common prefix.
+fn shared_length(one: &[u8], other: &[u8]) -> usize {
+    // Whole chunks compare much faster than single bytes.
+    const CHUNK_BYTES: usize = 64;
+    let chunks = iter::zip(one.chunks_exact(CHUNK_BYTES), other.chunks_exact(CHUNK_BYTES));
+    let start = chunks.take_while(|(a, b)| a == b).count() * CHUNK_BYTES;
+    start + iter::zip(&one[start..], &other[start..]).take_while(|(a, b)| a == b).count()
+}
+
+/// The SHA-256 at the end of a long key as it is stored.
+type Hash = [u8; 32];
+
+/// Sorts long keys of one prefix by their ranks. It keeps only the first key, as the pivot.
+#[derive(Default)]
+struct Ranking {
+    pivot: Option<Vec<u8>>,
+    ranked: Vec<(Rank, Hash)>,
+}
+
+impl Ranking {
+    fn add(&mut self, key: &[u8], hash: Hash) {
+        let suffix = &key[PREFIX_BYTES..];
+        let pivot = self.pivot.get_or_insert_with(|| suffix.to_vec());
+        self.ranked.push((Rank::of(suffix, pivot), hash));
+    }
+
+    /// Appends the keys of each rank as a group, in descending order. The pivot is alone in its group, so ranking a group
+    /// again always divides it.
+    fn finish(mut self, groups: &mut Vec<Vec<Hash>>) {
+        self.ranked.sort_unstable();
+        for tied in self.ranked.chunk_by(|(rank, _), (next, _)| rank == next).rev() {
+            groups.push(tied.iter().map(|(_, hash)| *hash).collect());
+        }
+    }
+}
+
+/// The whole key of a pair whose key is long, and the bytes of its row.
+fn join_long_key<'a>(stored: &[u8], value: &'a [u8]) -> io::Result<(Vec<u8>, &'a [u8])> {
+    let mut reader = Reader::new(value);
+    let key = [&stored[..PREFIX_BYTES], reader.bytes()?].concat();
+    Ok((key, &value[reader.offset()..]))
+}
+
+fn hash_mismatch() -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, "a long key does not match its hash")
 }
 
 struct View {
@@ -279,7 +362,7 @@ impl Drop for View {
 
 impl TreeView for View {
     fn get(&self, key: &[u8]) -> io::Result<Option<IndexRow>> {
-        let value = self.versions.tree.get(stored_key(key), self.seqno).map_err(failure)?;
+        let value = self.versions.tree().get(stored_key(key), self.seqno).map_err(failure)?;
         let Some(value) = value else { return Ok(None) };
         let mut reader = Reader::new(&value);
         if key.len() > PREFIX_BYTES {
@@ -290,48 +373,59 @@ impl TreeView for View {
 
     fn scan(self: Arc<Self>, from: Vec<u8>, until: Option<Vec<u8>>, has_bytes: bool) -> Rows {
         // A long bound is widened to all keys with its prefix.
-        let first = Bound::Included(from[..from.len().min(PREFIX_BYTES)].to_vec());
+        let first = from[..from.len().min(PREFIX_BYTES)].into();
         let end = match &until {
             Some(until) if until.len() > PREFIX_BYTES => {
-                Bound::Included([&until[..PREFIX_BYTES], &[0xFF; 32]].concat())
+                Bound::Included([&until[..PREFIX_BYTES], &[0xFF; 32]].concat().into())
             }
-            Some(until) => Bound::Excluded(until.clone()),
+            Some(until) => Bound::Excluded(until.as_slice().into()),
             None => Bound::Unbounded,
         };
-        let pairs =
-            self.versions.tree.range((first, end), self.seqno, None).map(Guard::into_inner).peekable();
+        let pairs = self.versions.pairs(self.seqno, first, end).peekable();
         let mut scan =
-            Scan { pairs, view: self, from, until, has_bytes, prefix: Vec::new(), suffixes: Vec::new() };
+            Scan { pairs, view: self, from, until, has_bytes, prefix: Vec::new(), groups: Vec::new() };
         Box::new(iter::from_fn(move || scan.next_row().transpose()))
     }
 }
 
 /// A scan that returns the keys in their own order, which for long keys is not the stored one.
-struct Scan<I: Iterator> {
-    pairs: Peekable<I>,
+struct Scan {
+    pairs: Peekable<Pairs>,
     view: Arc<View>,
     from: Vec<u8>,
     until: Option<Vec<u8>>,
     has_bytes: bool,
-    /// The long keys that come next: their common prefix, and their suffixes in descending order.
+    /// The long keys that come next: their common prefix, and their hashes. The groups are in descending order, and the
+    /// order within each is not known yet.
     prefix: Vec<u8>,
-    suffixes: Vec<Suffix>,
+    groups: Vec<Vec<Hash>>,
 }
 
-impl<I: Iterator<Item = lsm_tree::Result<KvPair>>> Scan<I> {
+impl Scan {
     fn next_row(&mut self) -> io::Result<Option<(Key, IndexRow)>> {
         loop {
-            if let Some(key) = self.next_long_key() {
-                let row = self.view.get(&key)?;
-                let row = row.ok_or_else(|| io::Error::other("a long key does not match its hash"))?;
-                return Ok(Some((key.as_slice().into(), row)));
+            if let Some(group) = self.groups.pop() {
+                if let [hash] = group[..] {
+                    let (stored, value) = self.long_pair(hash)?;
+                    return self.long_row(&stored, &value).map(Some);
+                }
+                self.divide(&group)?;
+                continue;
             }
             let Some(pair) = self.pairs.next() else { return Ok(None) };
             let (stored, value) = pair.map_err(failure)?;
-            if stored.len() > PREFIX_BYTES {
-                self.sort_long_keys(&stored, &value)?;
-            } else if self.is_inside(&stored) {
-                return Ok(Some((stored[..].into(), decode_row(&stored, &value, self.has_bytes)?)));
+            if stored.len() <= PREFIX_BYTES {
+                if self.is_inside(&stored) {
+                    return Ok(Some((stored[..].into(), decode_row(&stored, &value, self.has_bytes)?)));
+                }
+            } else if self.pairs.peek().is_some_and(|next| may_have_prefix(next, &stored[..PREFIX_BYTES])) {
+                self.rank_long_keys((stored, value))?;
+            } else {
+                // A key that is alone with its prefix needs no second read.
+                let (key, row) = self.long_row(&stored, &value)?;
+                if self.is_inside(&key) {
+                    return Ok(Some((key, row)));
+                }
             }
         }
     }
@@ -340,28 +434,52 @@ impl<I: Iterator<Item = lsm_tree::Result<KvPair>>> Scan<I> {
         *self.from <= *key && self.until.as_deref().is_none_or(|until| key < until)
     }
 
-    fn next_long_key(&mut self) -> Option<Vec<u8>> {
-        while let Some(suffix) = self.suffixes.pop() {
-            let key = suffix.after(&self.prefix);
-            if self.is_inside(&key) {
-                return Some(key);
-            }
-        }
-        None
+    /// Reads the pair of a long key with the current prefix.
+    fn long_pair(&self, hash: Hash) -> io::Result<KvPair> {
+        let stored = [&self.prefix[..], &hash].concat();
+        let value = self.view.versions.tree().get(&stored, self.view.seqno).map_err(failure)?;
+        Ok((stored.into(), value.ok_or_else(hash_mismatch)?))
     }
 
-    /// Collects the long key of this pair, and those of all following pairs with the same prefix.
-    fn sort_long_keys(&mut self, stored: &[u8], value: &[u8]) -> io::Result<()> {
-        debug_assert!(self.suffixes.is_empty(), "the keys of the previous prefix have been returned");
-        self.prefix = stored[..PREFIX_BYTES].to_vec();
-        let mut stems = BTreeSet::new();
-        self.suffixes.push(Suffix::new(Reader::new(value).bytes()?, &mut stems));
-        while let Some(pair) = self.pairs.next_if(|pair| may_have_prefix(pair, &self.prefix)) {
-            let (_, value) = pair.map_err(failure)?;
-            self.suffixes.push(Suffix::new(Reader::new(&value).bytes()?, &mut stems));
+    fn long_row(&self, stored: &[u8], value: &[u8]) -> io::Result<(Key, IndexRow)> {
+        let (key, row) = join_long_key(stored, value)?;
+        if stored_key(&key) != stored {
+            return Err(hash_mismatch());
         }
-        self.suffixes.sort_by(|a, b| b.compare(a));
+        Ok((key.as_slice().into(), decode_row(&key, row, self.has_bytes)?))
+    }
+
+    /// Ranks the long key of this pair, and those of all following pairs with the same prefix.
+    fn rank_long_keys(&mut self, first: KvPair) -> io::Result<()> {
+        debug_assert!(self.groups.is_empty(), "the keys of the previous prefix have been returned");
+        self.prefix = first.0[..PREFIX_BYTES].to_vec();
+        let mut ranking = Ranking::default();
+        let mut next = Some(Ok(first));
+        while let Some(pair) = next {
+            let (stored, value) = pair.map_err(failure)?;
+            let (key, _) = join_long_key(&stored, &value)?;
+            let hash = Hash::try_from(&stored[PREFIX_BYTES..]).map_err(|_| hash_mismatch())?;
+            if self.is_inside(&key) {
+                ranking.add(&key, hash);
+            }
+            next = self.pairs.next_if(|pair| may_have_prefix(pair, &self.prefix));
+        }
+        ranking.finish(&mut self.groups);
         Ok(())
+    }
+
+    /// Ranks the keys of a group again, with one of them as the pivot.
+    fn divide(&mut self, group: &[Hash]) -> io::Result<()> {
+        let mut ranking = Ranking::default();
+        for hash in group {
+            let (stored, value) = self.long_pair(*hash)?;
+            let (key, _) = join_long_key(&stored, &value)?;
+            ranking.add(&key, *hash);
+        }
+        let earlier_count = self.groups.len();
+        ranking.finish(&mut self.groups);
+        // Only damage gives two hashes the same key. The scan would then divide their group for ever.
+        if self.groups.len() == earlier_count + 1 { Err(hash_mismatch()) } else { Ok(()) }
     }
 }
 

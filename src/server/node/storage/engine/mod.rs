@@ -11,7 +11,7 @@
 //! | `maps`, `index`, `map` | the rows of a layer: its two copies, its keys with their history, and the tree beneath |
 //! | `store` | what redb and fjall have in common: an ordered map of rows with atomic, durable writes |
 //! | `btree`, `blocks`, `lsm` | the two libraries, and the checksums beneath redb |
-//! | `versions`, `compactor` | the files of fjall's tree, and the thread that merges them |
+//! | `versions`, `compactor`, `block_size` | the files of fjall's tree, the thread that merges them, and their memory |
 //! | `base`, `reclaimer` | a view of a store, and the disk space that old views may keep |
 //! | `stores`, `start`, `replay` | the stores of a directory, which one a member starts from, and the entries after it |
 //! | `writer`, `stored` | write flushes; fill a new engine |
@@ -19,6 +19,7 @@
 //! | `monitor` | counters, and what a store tells the server |
 
 mod base;
+mod block_size;
 mod blocks;
 mod btree;
 mod compactor;
@@ -27,6 +28,8 @@ mod head;
 mod index;
 mod layer;
 pub(crate) mod lsm;
+#[cfg(test)]
+mod lsm_tests;
 mod map;
 mod maps;
 mod monitor;

@@ -26,6 +26,8 @@ pub(crate) struct Monitor {
     pub(crate) packed_percent: AtomicU64,
     /// The size of the cache of the next store that is opened.
     pub(crate) cache_bytes: AtomicU64,
+    /// The memory that the live store takes beside its cache, as far as that grows with its keys.
+    pub(crate) resident_bytes: AtomicU64,
     /// The hits and misses of the live store's cache.
     pub(crate) cache_reads: [AtomicU64; 2],
     pub(crate) flushes: Histogram,
@@ -47,6 +49,7 @@ impl Default for Monitor {
             disk_bytes: 0.into(),
             packed_percent: 0.into(),
             cache_bytes: 0.into(),
+            resident_bytes: 0.into(),
             cache_reads: Default::default(),
             flushes: Histogram::new(Duration::from_millis(1), 14),
             waits: Counter::default(),

@@ -41,6 +41,11 @@ pub(super) trait Tree: Send + Sync {
         self.disk_bytes()
     }
 
+    /// The memory that it takes beside its cache, as far as that grows with its rows.
+    fn resident_bytes(&self) -> u64 {
+        0
+    }
+
     /// The number of deleted rows that a scan still has to pass.
     fn tombstones(&self) -> u64 {
         0

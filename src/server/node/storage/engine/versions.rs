@@ -11,18 +11,22 @@
 //!
 //! * Only one thread ingests and opens views, and only one compacts.
 //! * Every ingestion after a view has a sequence number of at least the view's.
+//! * No thread takes [`Versions::tree`] twice, unless it is the one that ingests or it holds `writing`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
-use std::path::Path;
+use std::ops::Bound;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, Weak};
 
 use lsm_tree::compaction::Leveled;
+use lsm_tree::config::BlockSizePolicy;
 use lsm_tree::file::{BLOBS_FOLDER, CURRENT_VERSION_FILE, TABLES_FOLDER};
 use lsm_tree::{
-    AbstractTree, AnyIngestion, AnyTree, Cache, Config, DescriptorTable, SeqNo, SequenceNumberCounter, Table,
+    AbstractTree, AnyIngestion, AnyTree, Cache, Config, DescriptorTable, Guard, IterGuardImpl, KvPair, SeqNo,
+    SequenceNumberCounter, Table, UserKey,
 };
 
 use crate::core::codec::Reader;
@@ -53,7 +57,7 @@ pub(super) struct Settings {
 }
 
 impl Settings {
-    pub(super) fn of(tree: &AnyTree, cache_bytes: u64, cached_files: usize) -> Settings {
+    pub(super) fn of(tree: &AnyTree, cache_bytes: u64, cached_files: usize, block_bytes: u32) -> Settings {
         let stored = tree.tree_config();
         let first = tree.get_highest_persisted_seqno().unwrap_or(0) + 1;
         let next = SequenceNumberCounter::new(first);
@@ -64,7 +68,7 @@ impl Settings {
             .use_cache(Arc::new(Cache::with_capacity_bytes(cache_bytes)))
             .use_descriptor_table(Some(Arc::new(DescriptorTable::new(cached_files))))
             .with_kv_separation(separation)
-            .data_block_size_policy(stored.data_block_size_policy.clone())
+            .data_block_size_policy(BlockSizePolicy::all(block_bytes))
             .data_block_compression_policy(stored.data_block_compression_policy.clone())
             .data_block_restart_interval_policy(stored.data_block_restart_interval_policy.clone())
             .data_block_hash_ratio_policy(stored.data_block_hash_ratio_policy.clone())
@@ -78,9 +82,19 @@ impl Settings {
     }
 }
 
+/// The library's iterator of a scan. It is `None` before the first pair, and after a change of the settings.
+type Cursor = Mutex<Option<Box<dyn DoubleEndedIterator<Item = IterGuardImpl> + Send>>>;
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
 /// An open tree, and its views.
 pub(super) struct Versions {
-    pub(super) tree: AnyTree,
+    /// Locked for writing only to change the settings.
+    tree: RwLock<AnyTree>,
+    path: PathBuf,
+    cursors: Mutex<Vec<Weak<Cursor>>>,
     /// The sequence number of the next version.
     next: SequenceNumberCounter,
     /// One more than that of the latest version.
@@ -100,7 +114,9 @@ impl Versions {
         let tree = config.open().map_err(failure)?;
         let next_blob_file = next_blob_file(&tree).into();
         Ok(Versions {
-            tree,
+            path: tree.tree_config().path.clone(),
+            tree: RwLock::new(tree),
+            cursors: Mutex::default(),
             next,
             visible,
             views: Mutex::default(),
@@ -111,15 +127,51 @@ impl Versions {
     }
 
     pub(super) fn path(&self) -> &Path {
-        &self.tree.tree_config().path
+        &self.path
+    }
+
+    pub(super) fn tree(&self) -> RwLockReadGuard<'_, AnyTree> {
+        self.tree.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The size of the data blocks in new tables.
+    pub(super) fn block_bytes(&self) -> u32 {
+        self.tree().tree_config().data_block_size_policy[0]
+    }
+
+    /// Changes that size, once the compaction that is under way has ended. Only the thread that ingests may call this.
+    pub(super) fn set_block_bytes(&self, block_bytes: u32) {
+        // Reads wait behind a thread that waits for the tree, so this one waits for the compaction first.
+        let _alone = self.writing.write().unwrap_or_else(PoisonError::into_inner);
+        let mut tree = self.tree.write().unwrap_or_else(PoisonError::into_inner);
+        // An iterator shares the tree, and its reader may be blocked for any time.
+        for cursor in lock(&self.cursors).iter().filter_map(Weak::upgrade) {
+            *lock(&cursor) = None;
+        }
+        let index = match &mut *tree {
+            AnyTree::Standard(tree) => tree,
+            AnyTree::Blob(tree) => &mut tree.index,
+        };
+        let index = Arc::get_mut(&mut index.0).expect("no write or iterator shares the tree");
+        let config = Arc::get_mut(&mut index.config).expect("no compaction shares the settings");
+        config.data_block_size_policy = BlockSizePolicy::all(block_bytes);
+    }
+
+    /// The pairs of a view between two bounds.
+    pub(super) fn pairs(self: &Arc<Self>, view: SeqNo, from: UserKey, end: Bound<UserKey>) -> Pairs {
+        let cursor = Arc::default();
+        let mut cursors = lock(&self.cursors);
+        cursors.retain(|cursor| cursor.strong_count() > 0);
+        cursors.push(Arc::downgrade(&cursor));
+        Pairs { versions: Arc::clone(self), view, start: Bound::Included(from), end, cursor }
     }
 
     fn views(&self) -> MutexGuard<'_, BTreeMap<SeqNo, usize>> {
-        self.views.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.views)
     }
 
     fn compacted(&self) -> MutexGuard<'_, BTreeSet<u64>> {
-        self.compacted.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.compacted)
     }
 
     /// Returns the sequence number of a view of all that is ingested.
@@ -145,16 +197,17 @@ impl Versions {
         fill: impl FnOnce(&mut AnyIngestion<'_>) -> lsm_tree::Result<()>,
     ) -> io::Result<()> {
         self.compacted().clear();
-        let first_table = self.tree.next_table_id();
+        let first_table = self.tree().next_table_id();
         let ingested = self.write_files(|| {
-            let mut ingestion = self.tree.ingestion()?;
+            let tree = self.tree();
+            let mut ingestion = tree.ingestion()?;
             fill(&mut ingestion)?;
             // An open view is ahead of the counter, and would see an ingestion with a lower number than its own.
             if let Some(newest) = self.views().keys().next_back() {
                 self.next.fetch_max(*newest);
             }
             ingestion.finish()?;
-            self.next_blob_file.fetch_max(next_blob_file(&self.tree), Ordering::Relaxed);
+            self.next_blob_file.fetch_max(next_blob_file(&tree), Ordering::Relaxed);
             Ok(())
         });
         ingested.or_else(|error| self.clean_up(error, first_table))
@@ -162,13 +215,13 @@ impl Versions {
 
     /// Runs the compaction that a strategy chooses. After an error the tree is as it was.
     pub(super) fn compact(&self, strategy: Leveled) -> io::Result<()> {
-        let first_table = self.tree.next_table_id();
+        let first_table = self.tree().next_table_id();
         // The library drops the versions before the one that this number reads. A view that opens later is ahead of it.
         let visible = self.visible.get();
         let oldest = self.views().keys().next().map_or(visible, |view| visible.min(*view));
         let compacted = self.write_files(|| {
-            self.tree.compact(Arc::new(strategy), oldest)?;
-            let latest = self.tree.current_version();
+            self.tree().compact(Arc::new(strategy), oldest)?;
+            let latest = self.tree().current_version();
             self.compacted().extend(latest.iter_tables().map(Table::id).filter(|id| *id >= first_table));
             Ok(())
         });
@@ -187,7 +240,7 @@ impl Versions {
             return Err(error);
         }
         let _alone = self.writing.write().unwrap_or_else(PoisonError::into_inner);
-        let latest = self.tree.current_version();
+        let latest = self.tree().current_version();
         // The write may have failed in its last sync. The next start then needs its files.
         let current = fs::read(self.path().join(CURRENT_VERSION_FILE))?;
         if Reader::new(&current).u64()? != latest.id() {
@@ -197,7 +250,7 @@ impl Versions {
         let mut tables = self.compacted().clone();
         tables.extend(latest.iter_tables().map(Table::id));
         remove_files(&self.path().join(TABLES_FOLDER), |id| id >= first_table && !tables.contains(&id))?;
-        if self.tree.tree_config().kv_separation_opts.is_some() {
+        if self.tree().tree_config().kv_separation_opts.is_some() {
             let first_blob_file = self.next_blob_file.load(Ordering::Relaxed);
             remove_files(&self.path().join(BLOBS_FOLDER), |id| id >= first_blob_file)?;
         }
@@ -206,7 +259,8 @@ impl Versions {
 
     /// Drops all versions but the latest and those that views read, and so deletes the files that only they have.
     pub(super) fn drop_unread(&self) -> io::Result<()> {
-        let mut history = self.tree.get_version_history_lock();
+        let tree = self.tree();
+        let mut history = tree.get_version_history_lock();
         // The latest version must occur only once, because dropping a version deletes its manifest.
         let visible = self.visible.get();
         let mut kept: Vec<_> =
@@ -221,8 +275,45 @@ impl Versions {
         history.replace_latest_version(kept.next().expect("the latest version is kept"));
         kept.for_each(|version| history.append_version(version));
         drop(history);
+        drop(tree);
         drop(oldest);
         dropped.map_err(failure)
+    }
+}
+
+/// A scan of a view. It goes on after its last pair if it has lost its iterator.
+pub(super) struct Pairs {
+    versions: Arc<Versions>,
+    view: SeqNo,
+    start: Bound<UserKey>,
+    end: Bound<UserKey>,
+    cursor: Arc<Cursor>,
+}
+
+impl Iterator for Pairs {
+    type Item = lsm_tree::Result<KvPair>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        let mut cursor = lock(&self.cursor);
+        if cursor.is_none() {
+            // A change of the settings locks the tree before the cursors.
+            drop(cursor);
+            let tree = self.versions.tree();
+            cursor = lock(&self.cursor);
+            *cursor = Some(tree.range((self.start.clone(), self.end.clone()), self.view, None));
+        }
+        let pair = cursor.as_mut().expect("the cursor is open").next()?.into_inner();
+        if let Ok((key, _)) = &pair {
+            self.start = Bound::Excluded(key.clone());
+        }
+        Some(pair)
+    }
+}
+
+impl Drop for Pairs {
+    /// The iterator must end while a change of the settings can still find its cursor.
+    fn drop(&mut self) {
+        *lock(&self.cursor) = None;
     }
 }
 

@@ -149,11 +149,20 @@ impl Writer {
         let disk_bytes = self.store.tree.disk_bytes()?;
         monitor.disk_bytes.store(disk_bytes + self.stores.reclaimer.other_bytes()?, Ordering::Relaxed);
         monitor.packed_percent.store(self.origin.packed_percent, Ordering::Relaxed);
+        monitor.resident_bytes.store(self.resident_bytes(), Ordering::Relaxed);
         for (figure, count) in monitor.cache_reads.iter().zip(self.store.tree.cache_reads()) {
             figure.store(count, Ordering::Relaxed);
         }
         self.stores.reclaimer.review(disk_bytes)?;
         Ok(disk_bytes)
+    }
+
+    /// The memory that the tree and the counts of its keys always take.
+    fn resident_bytes(&self) -> u64 {
+        let buckets = self.head.iter().flat_map(|head| head.counts.buckets());
+        let counts_bytes: usize =
+            buckets.map(|(start, size)| size_of_val(start) + start.len() + size_of_val(&size)).sum();
+        self.store.tree.resident_bytes() + counts_bytes as u64
     }
 
     fn content_bytes(&self) -> u64 {
