@@ -118,6 +118,11 @@ pub fn replay<E: Flushable, R: Rules, Error: From<ApplyError>>(
 }
 
 impl<E: Flushable, R: Rules> ApplyLoop<E, R> {
+    /// Changes the size of the changes at which a flush begins.
+    pub(crate) fn set_flush_bytes(&mut self, flush_bytes: u64) {
+        self.flush_bytes = flush_bytes;
+    }
+
     /// A loop without work. An engine on disk begins a flush when its changes reach `flush_bytes`.
     #[must_use]
     pub fn new(machine: StateMachine<E, R>, roster: Roster, flush_bytes: u64) -> Self {

@@ -8,22 +8,44 @@
 //!
 //! `H` holds the rules that a checker replaces to inject a bug.
 
-use super::metadata::{Advertised, Capacity, Roster};
-use super::{Host, Retention, Rules};
+use alloc::sync::Arc;
+
+use super::metadata::{Capacity, Fit, Roster, advertised_capacity};
+use super::{Host, Retention, Rules, Thresholds};
 use crate::core::machine::{Command, Level, Setting};
 use crate::core::replica;
 
 /// The part of the quota that history may take before the leader compacts it, unless it has a limit on age.
 pub(crate) const HISTORY_SHARE: u64 = 4;
 
+/// The settings of a host that follow from its member's memory limit, which can change while it runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MemoryBounds {
+    pub(crate) retention: Retention,
+    pub(crate) capacity: Option<Capacity>,
+    pub(crate) thresholds: Thresholds,
+}
+
 impl Capacity {
+    /// The size at which puts are refused.
+    pub(crate) fn put_bytes(self) -> u64 {
+        self.fit.map_or(self.quota_bytes, |fit| fit.quota_bytes)
+    }
+
+    /// Whether puts are refused before the leader compacts the history for them.
+    pub(crate) fn holds_history(self) -> bool {
+        self.put_bytes() < self.quota_bytes
+    }
+
     /// The least of each limit among the current members. Returns `None` if no member has advertised any.
     pub(super) fn smallest(roster: &Roster) -> Option<Capacity> {
         let members = roster.configuration.members();
-        let advertised = members.filter_map(|id| Advertised::of(roster.members.get(id)?).capacity);
+        let advertised = members.filter_map(|id| advertised_capacity(roster.members.get(id)?));
         advertised.reduce(|least, other| Capacity {
             quota_bytes: least.quota_bytes.min(other.quota_bytes),
             entry: least.entry.least(other.entry),
+            // A member's memory limit concerns no other member.
+            fit: Some(Fit { quota_bytes: least.put_bytes().min(other.put_bytes()), history_memory_bytes: 0 }),
         })
     }
 }
@@ -32,6 +54,15 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
     /// The capacity that the cluster goes by.
     pub(crate) fn capacity(&self) -> Option<Capacity> {
         if H::heeds_smallest_member() { self.smallest_capacity } else { self.config.capacity }
+    }
+
+    /// Takes new settings, and advertises them.
+    pub(super) fn take_bounds(&mut self, bounds: MemoryBounds) {
+        let config = Arc::make_mut(&mut self.config);
+        config.retention = bounds.retention;
+        config.capacity = bounds.capacity;
+        config.thresholds = bounds.thresholds;
+        self.check_own_metadata();
     }
 
     /// This member's limits on history, lowered to fit the smallest quota.

@@ -158,6 +158,9 @@ pub enum Input {
     Released(BTreeSet<NodeId>),
     /// The limits on history have changed, because a replica's part of its member's quota has.
     Retention(super::Retention),
+    /// The member's memory limit has changed, or a replica's part of it.
+    #[doc(hidden)]
+    MemoryBounds(alloc::boxed::Box<super::MemoryBounds>),
     /// The disk became full, or has space again.
     DiskFull(bool),
     /// A sample of the [threads](Thread::ALL): which have had work and made no progress since the previous sample.

@@ -5,11 +5,12 @@
 //!            name  advertised URL  peer URLs: list  client URLs: list
 //!            level u8, only above level 1 or before another field  region, empty if only the capacity needs it
 //!            capacity, if the member has one: quota u64  keys of an entry u64  bytes of an entry u64
+//!            fit, if the capacity has one: quota for puts u64  memory limit of the history u64
 //! ```
 //!
 //! Each text is preceded by its length. The level is the highest feature level that the member agrees to. Release 0.1.0
 //! skips it, the region and the spare flag, and drops them when it rewrites the metadata. The releases up to 0.1.2 do
-//! the same with the capacity and the awaited flag.
+//! the same with the capacity and the awaited flag, and release 0.1.3 with the fit.
 //!
 //! A *spare* is a learner that stands by to replace a dead voter.
 
@@ -90,7 +91,7 @@ impl Metadata {
             bytes.put_bytes(region.as_ref().map_or("", Region::as_str).as_bytes());
         }
         if let Some(capacity) = capacity {
-            capacity.encode(&mut bytes);
+            capacity.write(&mut bytes);
         }
         bytes.into()
     }
@@ -145,12 +146,41 @@ impl Metadata {
 /// What a member can hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Capacity {
+    /// The leader compacts the history to stay within this size.
     pub(crate) quota_bytes: u64,
     pub(crate) entry: EntryLimits,
+    pub(crate) fit: Option<Fit>,
+}
+
+/// How a member's quota follows a memory limit that may have fallen.
+///
+/// A lower [`Capacity::quota_bytes`] would make any leader compact, even one of release 0.1.3. So a fall shows only here.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Fit {
+    /// Puts are refused at this size.
+    pub(crate) quota_bytes: u64,
+    /// The memory limit from which the limits on history follow. The member's next start continues with it.
+    pub(crate) history_memory_bytes: u64,
 }
 
 wire_fields! {
-    Capacity<>, 24, { quota_bytes, entry };
+    Fit<>, 16, { quota_bytes, history_memory_bytes };
+}
+
+impl Capacity {
+    fn write(&self, bytes: &mut Vec<u8>) {
+        self.quota_bytes.encode(bytes);
+        self.entry.encode(bytes);
+        if let Some(fit) = self.fit {
+            fit.encode(bytes);
+        }
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Capacity, DecodeError> {
+        let quota_bytes = u64::decode(reader)?;
+        let entry = EntryLimits::decode(reader)?;
+        Ok(Capacity { quota_bytes, entry, fit: Fit::decode(reader).ok() })
+    }
 }
 
 /// The part of the metadata that only the member's own announcement changes.
@@ -174,9 +204,14 @@ impl Advertised {
             return Advertised { level: Level::FIRST, is_spare, is_awaited, region: None, capacity: None };
         };
         let region = Region::decode(&mut reader).ok();
-        let capacity = Capacity::decode(&mut reader).ok();
+        let capacity = Capacity::read(&mut reader).ok();
         Advertised { level: Level(level), is_spare, is_awaited, region, capacity }
     }
+}
+
+/// What a member can hold, according to its encoded metadata.
+pub(crate) fn advertised_capacity(bytes: &[u8]) -> Option<Capacity> {
+    Advertised::of(bytes).capacity
 }
 
 /// The highest feature level that a member agrees to, according to its encoded metadata. It may be above the latest
@@ -308,9 +343,10 @@ mod tests {
 
     #[test]
     fn what_a_member_advertises_round_trips() {
-        let capacity = Capacity { quota_bytes: 1, entry: EntryLimits::new(2, 3) };
+        let capacity = Capacity { quota_bytes: 1, entry: EntryLimits::new(2, 3), fit: None };
+        let fitted = Capacity { fit: Some(Fit { quota_bytes: 4, history_memory_bytes: 5 }), ..capacity };
         for region in [None, "west".parse().ok()] {
-            for capacity in [None, Some(capacity)] {
+            for capacity in [None, Some(capacity), Some(fitted)] {
                 let advertised = Advertised {
                     level: Level::LATEST,
                     is_spare: true,

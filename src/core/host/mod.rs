@@ -119,7 +119,7 @@ use core::time::Duration;
 use self::announcements::{Announcements, may_advance_commit};
 use self::backlog::Backlog;
 #[cfg(feature = "server")]
-pub(crate) use self::capacity::HISTORY_SHARE;
+pub(crate) use self::capacity::{HISTORY_SHARE, MemoryBounds};
 use self::catch_up::CatchUp;
 use self::chores::Chores;
 use self::compaction::Compaction;
@@ -389,6 +389,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             Input::Delivery(peer, delivery) => self.deliveries.set(peer, delivery),
             Input::Hints(dead) => self.steward.hinted = dead,
             Input::Retention(retention) => Arc::make_mut(&mut self.config).retention = retention,
+            Input::MemoryBounds(bounds) => self.take_bounds(*bounds),
             Input::Released(members) => self.steward.released = members,
             Input::DiskFull(is_full) => self.full_disk.is_full = is_full,
             Input::Stuck(threads) => {

@@ -2,6 +2,7 @@
 //!
 //! Every member applies every entry, so each refuses its clients' puts at the smallest quota of all members.
 
+use crate::core::host::metadata::Capacity;
 use crate::core::kv::Revision;
 use crate::core::machine::Usage;
 
@@ -28,6 +29,18 @@ pub enum Verdict {
 }
 
 impl Quota {
+    /// This quota in a cluster whose members advertise `smallest` as their least limits.
+    pub(crate) fn within(self, smallest: Option<Capacity>) -> Quota {
+        let Some(smallest) = smallest else { return self };
+        // No compaction will make room, so a put must not wait for one.
+        let holds_history = smallest.holds_history() && smallest.put_bytes() <= self.own_bytes;
+        Quota {
+            smallest_bytes: smallest.put_bytes(),
+            compacts_history: self.compacts_history && !holds_history,
+            ..self
+        }
+    }
+
     /// The size at which the member refuses puts.
     #[must_use]
     pub fn limit_bytes(self) -> u64 {

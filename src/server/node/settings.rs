@@ -152,7 +152,11 @@ impl Extras {
         // The quotas of data groups change as replicas come and go, and their leaders ask for them.
         let quota_bytes = if self.is_sharded { u64::MAX } else { quota_bytes };
         // At level 1, the metadata stays as release 0.1.0 writes it.
-        (self.max_level > Level::FIRST).then(|| Capacity { quota_bytes, entry: self.memory.entry_limits() })
+        (self.max_level > Level::FIRST).then(|| Capacity {
+            quota_bytes,
+            entry: self.memory.entry_limits(),
+            fit: None,
+        })
     }
 
     /// The limits on the history of a replica in `directory`, which has this quota.

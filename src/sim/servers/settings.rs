@@ -149,7 +149,7 @@ impl Settings {
     }
 
     pub(super) fn set_quota(&mut self, quota_bytes: u64) {
-        self.capacity = Some(Capacity { quota_bytes, entry: EntryLimits::HIGHEST });
+        self.capacity = Some(Capacity { quota_bytes, entry: EntryLimits::HIGHEST, fit: None });
     }
 
     /// The ids of the initial members.

@@ -1,28 +1,38 @@
-//! Applies the shipped [`Quota`] to the puts of a simulated member's clients.
+//! Applies the shipped [`Quota`](crate::core::requests::quota::Quota) to the puts of a simulated member's clients.
 
 use core::time::Duration;
 
 use super::Cluster;
 use crate::core::apply::Flushable;
-use crate::core::host::{Request, Rules, Ticket};
+use crate::core::host::metadata::Capacity;
+use crate::core::host::{Input, MemoryBounds, Request, Rules, Ticket};
 use crate::core::kv::View;
 use crate::core::machine::Tables;
 use crate::core::raft::{NodeId, Refusal};
 use crate::core::replica::Failure;
-use crate::core::requests::quota::{Quota, Verdict};
+use crate::core::requests::quota::Verdict;
 use crate::core::state_machine;
-use crate::sim::servers::Situation;
 use crate::sim::servers::engine::meta;
 use crate::sim::servers::properties::Checked;
+use crate::sim::servers::{Settings, Situation};
 
 impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
     /// What the quota of a running member says about a put.
     pub(super) fn verdict(&self, at: NodeId) -> Verdict {
         let process = self.process(at).expect("only a running member takes a request");
-        let smallest_bytes = process.host.capacity().map_or(u64::MAX, |capacity| capacity.quota_bytes);
-        let quota = Quota { smallest_bytes, ..process.quota };
+        let quota = process.quota.within(process.host.capacity());
         let view = process.view();
         quota.decide(view.usage(), view.position().revision, || meta(view).compacted)
+    }
+
+    /// Changes what a running member advertises, as a change of its memory limit does.
+    pub(in crate::sim::servers) fn resize(&mut self, at: NodeId, capacity: Capacity) {
+        self.settings_mut().capacities.insert(at, capacity);
+        let Settings { retention, thresholds, .. } = *self.settings;
+        let bounds = MemoryBounds { retention, capacity: Some(capacity), thresholds };
+        if let Err(violation) = self.step(at, Input::MemoryBounds(bounds.into())) {
+            self.violation.get_or_insert(violation);
+        }
     }
 
     /// Carries out the verdict on a new request.

@@ -80,7 +80,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
         let small = self.any_voter();
         let capacity = |id: NodeId| {
             let entry = if id == small { EntryLimits::new(3, 1 << 20) } else { EntryLimits::HIGHEST };
-            (id, Capacity { quota_bytes: if id == small { QUOTA_BYTES } else { 1 << 30 }, entry })
+            (id, Capacity { quota_bytes: if id == small { QUOTA_BYTES } else { 1 << 30 }, entry, fit: None })
         };
         let capacities = self.voters.iter().copied().map(capacity).collect();
         self.restart(|settings| {

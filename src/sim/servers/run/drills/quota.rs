@@ -6,7 +6,7 @@ use core::time::Duration;
 use super::memory::lift_limits;
 use super::{Drill, ELECTION, REQUEST_TIMEOUT, Result, SECOND};
 use crate::core::apply::Flushable;
-use crate::core::host::metadata::Capacity;
+use crate::core::host::metadata::{Capacity, Fit};
 use crate::core::host::{Keep, Retention, Rules};
 use crate::core::machine::EntryLimits;
 use crate::core::raft::{NodeId, Refusal};
@@ -29,7 +29,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
     }
 
     fn set_capacity(&mut self, id: NodeId, quota_bytes: u64, entry: EntryLimits) -> Result {
-        self.cluster.settings_mut().capacities.insert(id, Capacity { quota_bytes, entry });
+        self.cluster.settings_mut().capacities.insert(id, Capacity { quota_bytes, entry, fit: None });
         self.perform(Action::Crash(id, usize::MAX));
         self.start(id);
         self.settle()?;
@@ -73,6 +73,41 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
         let found = EntryLimits::of(self.cluster.reference()).expect(IN_MEMORY);
         require!(found == expected, "the limits on entries are {found:?}, not {expected:?}");
         Ok(())
+    }
+
+    /// A memory limit that falls at one running member refuses the puts of all, and costs no history.
+    pub(super) fn lower_memory_limit(&mut self) -> Result {
+        let keep = *self.random.pick(&[None, Some(Keep::Revisions(1000))]);
+        self.begin_history(Retention { bytes: Some((QUOTA_BYTES, QUOTA_BYTES)), keep })?;
+        for _ in 0..4 {
+            self.call(self.leader()?, Call::Fill(800))?;
+        }
+        let start = self.compacted();
+        let members: Vec<NodeId> = self.cluster.configured().collect();
+        let small = *self.random.pick(&members);
+        // The live keys fit, and their history does not.
+        self.resize(small, self.usage()?.total_bytes() - 1000)?;
+        for at in members.clone() {
+            self.expect(at, Call::Write, 0, Err(Failure::Refused(Refusal::NoRoom)))?;
+            self.call(at, Call::Read)?;
+        }
+        self.wait(ELECTION);
+        require!(
+            self.compacted() == start,
+            "the limit of {small} has cost the history before {:?}",
+            self.compacted()
+        );
+
+        self.resize(small, QUOTA_BYTES)?;
+        members.into_iter().try_for_each(|at| self.call(at, Call::Write).map(drop))
+    }
+
+    /// Makes a running member refuse puts at this size.
+    fn resize(&mut self, id: NodeId, quota_bytes: u64) -> Result {
+        let fit = Some(Fit { quota_bytes, history_memory_bytes: 3 * QUOTA_BYTES });
+        self.cluster.resize(id, Capacity { quota_bytes: QUOTA_BYTES, entry: EntryLimits::HIGHEST, fit });
+        self.wait(2);
+        self.settle()
     }
 
     /// History never keeps a put out. It is compacted in time, and early if a limit on age would keep it.
