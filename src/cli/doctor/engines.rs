@@ -28,6 +28,12 @@ pub(crate) struct MemberEngine {
     /// Releases up to 0.1.2 have no limit and no plan.
     memory_limit_bytes: Option<u64>,
     memory_plan: Option<String>,
+    /// What the member uses, if it is short of memory.
+    #[serde(skip)]
+    short_memory_bytes: Option<u64>,
+    /// Whether history counts against the quota, because a memory limit has fallen.
+    #[serde(skip)]
+    holds_history: bool,
     #[serde(skip)]
     is_full: bool,
     /// Whether the store has reached the quota of a smaller member.
@@ -56,6 +62,8 @@ impl MemberEngine {
             smallest_quota_bytes: problems.smallest_quota_bytes,
             memory_limit_bytes: problems.memory_limit_bytes,
             memory_plan: problems.memory_plan.clone(),
+            short_memory_bytes: problems.short_memory_bytes,
+            holds_history: problems.holds_history,
             is_full: problems.is_store_full,
             fills_smallest: problems
                 .smallest_quota_bytes
@@ -74,8 +82,31 @@ impl MemberEngine {
         Some(format!("member {}: memory plan: {}", self.label, self.memory_plan.as_ref()?))
     }
 
+    /// The finding if the member is short of memory.
+    pub(super) fn check_memory(&self, place: &str) -> Option<Finding> {
+        let reason = format!(
+            "the member rejects puts and other new work: it uses {} MiB, and little of its limit of {} MiB is free",
+            self.short_memory_bytes? >> 20,
+            self.memory_limit_bytes? >> 20
+        );
+        let remedy = "Raise the memory limit, or move other processes out of the member's container. With the memory \
+            engine, you can also delete keys and run `dkv compact REVISION`";
+        Some(Finding::new(place, Problem::LowMemory, reason, remedy))
+    }
+
     /// The finding if the store is full or nearly full.
     pub(super) fn check_quota(&self, place: &str) -> Option<Finding> {
+        let mut finding = self.check_size(place)?;
+        if self.holds_history {
+            finding.remedy =
+                "The memory limit of a member has fallen, and dkv compacts no history for that. Raise the \
+                limit again. Or run `dkv compact REVISION`, and delete keys if that is not enough"
+                    .to_owned();
+        }
+        Some(finding)
+    }
+
+    fn check_size(&self, place: &str) -> Option<Finding> {
         let size = self.used_bytes;
         if let Some(quota) = self.smallest_quota_bytes.filter(|_| self.fills_smallest) {
             let reason =

@@ -77,6 +77,8 @@ pub(crate) enum Problem {
     FullStore,
     /// The store of a member in memory is close to its quota.
     NearlyFullStore,
+    /// A member refuses new work to stay within its memory limit.
+    LowMemory,
     /// The conversion of an older store waits for disk space.
     PausedConversion,
     /// A snapshot cannot be written, read or received.
@@ -168,6 +170,7 @@ impl fmt::Display for Problem {
             Problem::FullDisk => "full disk",
             Problem::FullStore => "full store",
             Problem::NearlyFullStore => "nearly full store",
+            Problem::LowMemory => "low memory",
             Problem::PausedConversion => "paused conversion",
             Problem::FailedSnapshot => "failed snapshot",
             Problem::FailedBackup => "failed backup",

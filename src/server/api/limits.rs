@@ -82,12 +82,6 @@ pub(crate) struct MemoryLimits {
     pub(crate) streams: usize,
 }
 
-impl Default for MemoryLimits {
-    fn default() -> MemoryLimits {
-        MemoryLimits::new(MemoryPlan::AMPLE, RequestLimits::DEFAULT)
-    }
-}
-
 impl MemoryLimits {
     pub(crate) fn new(plan: MemoryPlan, limits: RequestLimits) -> MemoryLimits {
         let record_bytes = limits.record_bytes();

@@ -10,7 +10,7 @@
 //! |---|---|
 //! | `compat` | released items that dkv no longer uses |
 //! | `listen` | ports, connections and worker threads |
-//! | `web` | probes, metrics, the status page and the JSON gateway |
+//! | `web`, `backstop` | probes, metrics, the status page and the JSON gateway; the thread that watches the memory |
 //! | `router` | passes a call through the guards to its handler |
 //! | `options` | the settings of all parts |
 //! | `locks`, `maintenance` | the services that build on other services |
@@ -26,6 +26,7 @@
 mod admin;
 mod auth;
 mod backend;
+mod backstop;
 mod cluster;
 mod compat;
 pub(crate) mod errors;

@@ -81,7 +81,8 @@ impl Router {
             source,
         ));
         let backend = Backend::new(member.clone(), options.shards);
-        let intake = Arc::new(Intake::new(options.limits, member.client.memory(), options.observers));
+        let memory = Arc::clone(member.client.memory_gauge());
+        let intake = Arc::new(Intake::new(options.limits, memory, options.observers));
         let tokens = Tokens::new(options.token_ttl.unwrap_or(DEFAULT_TOKEN_TTL), options.jwt, cluster);
         let watch = Arc::new(WatchService::new(member.clone(), backend.clone(), options.progress_interval));
         let lease = Arc::new(LeaseService::new(member.clone(), backend.clone()));

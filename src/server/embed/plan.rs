@@ -17,7 +17,7 @@ use crate::server::client::{LinkAccess, UserFile};
 use crate::server::node::backups::Backups;
 use crate::server::node::links::Links;
 use crate::server::node::metadata::Metadata;
-use crate::server::node::quota::MemoryPlan;
+use crate::server::node::quota::{MemoryPlan, QuotaRule};
 use crate::server::node::server::{Extras, Settings};
 use crate::server::node::storage::wal::SEGMENT_BYTES;
 use crate::server::node::{Timeouts, recorder};
@@ -145,7 +145,8 @@ impl Plan {
 
     /// The line that tells an operator how the member divides its memory.
     pub(super) fn describe_memory(&self) -> String {
-        let Extras { memory, engine, .. } = &self.extras;
+        let memory = self.extras.memory.plan();
+        let engine = self.extras.engine;
         if engine.is_on_disk() {
             format!("memory plan: {memory}, cache {} MiB", engine.cache_bytes >> 20)
         } else {
@@ -175,6 +176,7 @@ fn timeouts(config: &Config) -> Result<Timeouts, ConfigError> {
 
 fn extras(config: &Config) -> Result<Extras, ConfigError> {
     let mut extras = config.engine.apply(config.history.extras()?, &config.directory())?;
+    extras.quota = Some(quota_rule(config, &extras));
     // etcd takes any name at a restart, and RKE2 draws a new one whenever it forces a new cluster.
     extras.allows_new_name = config.stands_in_for_etcd || config.force_new_cluster;
     if config.shards.is_some() && extras.max_level < Level::HISTORY {
@@ -206,7 +208,7 @@ fn settings(
         pace: timeouts,
         snapshots: snapshot_policy(config, extras),
         segment_bytes: SEGMENT_BYTES,
-        quota_bytes: quota_bytes(config, extras),
+        quota_bytes: quota_rule(config, extras).bytes(extras.memory.plan()),
         recording: config.record.clone().map(|path| recorder::Settings {
             file: if path.is_dir() { path.join(format!("{}.rec", config.name())) } else { path },
             bytes_max: config.record_bytes,
@@ -223,7 +225,7 @@ fn snapshot_policy(config: &Config, extras: &Extras) -> SnapshotPolicy {
         by_size: true,
         log_bytes: 0,
     };
-    extras.memory.limit_log(&mut policy, is_on_disk);
+    extras.memory.plan().limit_log(&mut policy, is_on_disk);
     policy
 }
 
@@ -237,18 +239,18 @@ fn asked_quota_bytes(config: &Config) -> Option<u64> {
     }
 }
 
-fn quota_bytes(config: &Config, extras: &Extras) -> u64 {
+fn quota_rule(config: &Config, extras: &Extras) -> QuotaRule {
     let asked_bytes = asked_quota_bytes(config);
     if extras.engine.is_on_disk() {
-        return asked_bytes.unwrap_or(UNLIMITED_BYTES);
+        QuotaRule::Fixed(asked_bytes.unwrap_or(UNLIMITED_BYTES))
+    } else {
+        QuotaRule::InMemory(asked_bytes)
     }
-    // A member that refuses puts still serves. One that runs out of memory is killed again at each start.
-    asked_bytes.unwrap_or(extras.memory.default_quota_bytes()).min(extras.memory.quota_bytes_max())
 }
 
 /// The warnings about settings that do not fit into the memory.
 fn memory_warnings(config: &Config, settings: &Settings, extras: &Extras) -> Vec<String> {
-    let limit_bytes = extras.memory.limit_bytes();
+    let limit_bytes = extras.memory.plan().limit_bytes();
     let limit = format!("the memory limit of {} MiB", limit_bytes >> 20);
     let mut warnings = Vec::new();
     if limit_bytes < MemoryPlan::LIMIT_BYTES_MIN {
@@ -272,12 +274,19 @@ fn memory_warnings(config: &Config, settings: &Settings, extras: &Extras) -> Vec
             needed_bytes.div_ceil(1 << 20)
         ));
     }
-    let process_bytes = MemoryPlan::of_process().limit_bytes();
-    if limit_bytes > process_bytes {
+    if let Some(asked_bytes) = extras.memory.asked_bytes().filter(|bytes| *bytes > limit_bytes) {
         warnings.push(format!(
-            "{limit} exceeds the {} MiB that this process may use, so the member may run out of memory: lower \
-             --memory-limit",
-            process_bytes >> 20
+            "--memory-limit {} MiB exceeds the {} MiB that this process may use, so the lower limit applies",
+            asked_bytes >> 20,
+            limit_bytes >> 20
+        ));
+    }
+    // kubeadm sets no limit, and runs the API server on the same machine.
+    if extras.memory.is_machine && std::env::var_os("KUBERNETES_SERVICE_HOST").is_some() {
+        warnings.push(format!(
+            "this pod has no memory limit, so the member plans with all {} MiB of its node, which other pods need too: \
+             set a limit for the pod, or pass --memory-limit",
+            limit_bytes >> 20
         ));
     }
     let cache_bytes = extras.engine.cache_bytes;

@@ -109,6 +109,7 @@ impl<R: Rules> Server<R> {
 
         let api = Arc::new(new_api(&plan, client.clone(), shards.clone(), dialers, &workers));
         forbid_reads_on_this_thread();
+        api.start_backstop().map_err(ServeError::Runtime)?;
         api.start_backups(&workers);
         let socket_files = accept_clients(sockets, &api, &workers);
         Ok(Server {
@@ -226,7 +227,7 @@ fn new_api(
     dialers: &Dialers,
     workers: &Workers,
 ) -> Api {
-    let cache_bytes = plan.extras.memory.cache_bytes() / 2;
+    let cache_bytes = plan.extras.memory.plan().cache_bytes() / 2;
     let etcd_snapshots = || Arc::new(EtcdSnapshots::new(plan.settings.directory.clone(), cache_bytes));
     let options = api::Options {
         etcd_snapshots: plan.config.records.sends_etcd_snapshots().then(etcd_snapshots),

@@ -239,6 +239,8 @@ impl<R: Rules> Server<R> {
             error = handle_events(&mut events, &log, linger, &admission) => Err(error),
             never = warnings::log_disk_space(&client, &log) => never,
             never = warnings::log_quota(&client, &log) => never,
+            never = client.follow_memory_limit() => never,
+            never = client.follow_with_cache(&log) => never,
             never = warnings::log_stalls(&client, &log) => never,
             never = warnings::log_slowness(&client, &log) => never,
             never = event_log::watch(&client, &advertised, &log) => never,
@@ -274,15 +276,16 @@ fn host_config(
     let mut config = host::Config::new(settings.pace, generation, random()?, settings.note.clone());
     config.initial_members = BTreeMap::clone(&client.config.initial_members);
     config.max_level = extras.max_level;
-    config.retention = extras.retention(settings.quota_bytes, &settings.directory, 1);
     config.is_on_disk = extras.engine.is_on_disk();
     config.is_spare = extras.is_spare;
     config.is_sharded = extras.is_sharded;
     config.archive_bytes = extras.archive_bytes;
     config.commit_delay = COMMIT_DELAY;
     config.region.clone_from(&extras.region);
-    config.capacity = extras.capacity(settings.quota_bytes);
-    config.thresholds = extras.memory.thresholds();
+    let bounds = client.config.quota.sizing().bounds();
+    config.retention = bounds.retention;
+    config.capacity = bounds.capacity;
+    config.thresholds = bounds.thresholds;
     Ok(config)
 }
 

@@ -1,16 +1,17 @@
 //! The settings of a server. The fields of [`Settings`] are frozen, so newer settings are in [`Extras`].
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
+use std::sync::Arc;
 
-use super::quota::{MemoryPlan, Quota};
+use super::quota::{Memory, QuotaRule, Sizing, history_plan_at_start};
 use super::recorder;
 use super::storage::disk::free_bytes;
 use super::storage::engine::{EngineKind, Options};
 pub use crate::core::host::Keep;
+use crate::core::host::Timeouts;
 use crate::core::host::admission::Identity;
-use crate::core::host::metadata::{Capacity, Metadata};
-use crate::core::host::{HISTORY_SHARE, Retention, Timeouts};
+use crate::core::host::metadata::{Metadata, Roster};
 use crate::core::machine::{Level, Region};
 use crate::core::raft::NodeId;
 use crate::core::replica::SnapshotPolicy;
@@ -59,7 +60,11 @@ pub struct Extras {
     /// Whether the member may start under another name than its log has.
     pub(crate) allows_new_name: bool,
     pub(crate) region: Option<Region>,
-    pub(crate) memory: MemoryPlan,
+    pub(crate) memory: Arc<Memory>,
+    /// How the member's quota follows its memory limit. Without it, [`Settings::quota_bytes`] holds.
+    pub(crate) quota: Option<QuotaRule>,
+    /// Whether the cache shrinks when the memory limit falls.
+    pub(crate) has_default_cache: bool,
 }
 
 impl Default for Extras {
@@ -75,7 +80,9 @@ impl Default for Extras {
             is_spare: false,
             allows_new_name: false,
             region: None,
-            memory: MemoryPlan::of_process(),
+            memory: Arc::default(),
+            quota: None,
+            has_default_cache: false,
         }
     }
 }
@@ -142,35 +149,21 @@ impl Extras {
         Extras { region, ..self }
     }
 
-    pub(super) fn quota(&self, limit_bytes: u64) -> Quota {
-        let smallest_bytes = u64::MAX.into();
-        Quota { limit_bytes: limit_bytes.into(), smallest_bytes, compacts_history: self.compacts_by_size }
-    }
-
-    /// What the member tells its peers of its limits, unless they must not depend on them.
-    pub(super) fn capacity(&self, quota_bytes: u64) -> Option<Capacity> {
-        // The quotas of data groups change as replicas come and go, and their leaders ask for them.
-        let quota_bytes = if self.is_sharded { u64::MAX } else { quota_bytes };
-        // At level 1, the metadata stays as release 0.1.0 writes it.
-        (self.max_level > Level::FIRST).then(|| Capacity {
-            quota_bytes,
-            entry: self.memory.entry_limits(),
-            fit: None,
-        })
-    }
-
-    /// The limits on the history of a replica in `directory`, which has this quota.
-    pub(super) fn retention(&self, quota_bytes: u64, directory: &Path, replicas: u64) -> Retention {
-        // A quota may exceed the memory, or be unlimited.
-        let usual_bytes = quota_bytes.min(self.memory.default_quota_bytes()) / HISTORY_SHARE;
-        let history_bytes = match self.keep {
-            None => usual_bytes,
-            // A full disk refuses even a compaction, and a store needs space to be rewritten.
-            Some(_) if self.engine.is_on_disk() => {
-                usual_bytes.max(free_bytes(directory).unwrap_or(0) / HISTORY_SHARE / replicas)
-            }
-            Some(_) => quota_bytes.min(self.memory.limit_bytes() / 2),
-        };
-        Retention { bytes: self.compacts_by_size.then_some((history_bytes, quota_bytes)), keep: self.keep }
+    /// What the limits of a replica depend on at its start, when it has applied this roster.
+    pub(super) fn sizing(&self, settings: &Settings, roster: &Roster) -> Sizing {
+        let own_metadata = roster.members.get(settings.identity.member).map(|bytes| &bytes[..]);
+        let free_disk_bytes = || free_bytes(&settings.directory).unwrap_or(0);
+        Sizing {
+            quota: self.quota.unwrap_or(QuotaRule::Fixed(settings.quota_bytes)),
+            compacts_by_size: self.compacts_by_size,
+            keep: self.keep,
+            free_disk_bytes: self.engine.is_on_disk().then(free_disk_bytes),
+            advertises: self.max_level > Level::FIRST,
+            is_sharded: self.is_sharded,
+            replicas: self.engine.groups,
+            keeps_history: false,
+            plan: self.memory.plan(),
+            history_plan: history_plan_at_start(&self.memory, own_metadata),
+        }
     }
 }

@@ -51,6 +51,8 @@ tests:
       - { series: 'dkv_prefix_quota_limit{job="dkv",instance="failing"}', values: 100+0x40 }
       - { series: 'dkv_rate_limit_exceeded_total{job="dkv",instance="healthy",mode="log-only"}', values: 0+1x40 }
       - { series: 'dkv_rate_limit_exceeded_total{job="dkv",instance="failing",mode="enforce"}', values: 0+1x40 }
+      - { series: 'dkv_memory_pressure{job="dkv",instance="healthy"}', values: 0+0x40 }
+      - { series: 'dkv_memory_pressure{job="dkv",instance="failing"}', values: 2+0x40 }
       - { series: 'dkv_audit_lines_dropped_total{job="dkv",instance="healthy"}', values: 3+0x40 }
       - { series: 'dkv_audit_lines_dropped_total{job="dkv",instance="failing"}', values: 0+1x40 }
       - { series: 'dkv_client_connections_closed_total{job="dkv",instance="healthy",reason="idle"}', values: 0+1x40 }
@@ -59,7 +61,7 @@ tests:
       - expr: count by (instance) (ALERTS{alertstate="firing"})
         eval_time: 30m
         exp_samples:
-          - { labels: '{instance="failing"}', value: 20 }
+          - { labels: '{instance="failing"}', value: 21 }
   # This alert is about a whole cluster. Only its leader has a recent time.
   - interval: 1m
     input_series:

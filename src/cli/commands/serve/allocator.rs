@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use mimalloc::sys::{mi_option_allow_thp, mi_option_arena_purge_mult};
 
+use crate::server::node::quota;
 use crate::server::threads;
 
 /// The pause between two checks for memory that is due to be returned. One check covers a quarter of the arenas.
@@ -25,6 +26,7 @@ pub(super) fn disable_huge_pages() {
 pub(super) fn return_freed_memory() -> io::Result<()> {
     // Memory is due one second after it was freed. With the default of four, more of it counts against the memory limit.
     mimalloc::option_set(mi_option_arena_purge_mult, 1);
+    quota::claim_process(|| mimalloc::collect(true));
     let check = || {
         loop {
             thread::sleep(CHECK_INTERVAL);

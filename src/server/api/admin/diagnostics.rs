@@ -9,7 +9,7 @@ use crate::server::api::member::Member;
 use crate::server::node::PeerRefusal;
 use crate::server::node::client::Client;
 use crate::server::node::metrics::slowness::Part;
-use crate::server::node::quota::QuotaUsage;
+use crate::server::node::quota::{Pressure, QuotaUsage};
 use crate::server::proto::dkv::{Levels, MemberState, Problems, RefusalKind, RefusedPeer};
 
 pub(crate) fn problems(Member { client, links, .. }: &Member, backend: &Backend) -> Problems {
@@ -42,11 +42,14 @@ pub(crate) fn problems(Member { client, links, .. }: &Member, backend: &Backend)
     let health = client.metrics().backups.get();
     let backups = health.map(|health| health.status());
     let meta = Meta::of(&client.view()).ok().filter(|_| backend.shards().is_none());
+    let memory = client.memory_gauge().latest();
     Problems {
         slow_disk_millis,
         slow_link_millis: slow_links.collect(),
         memory_limit_bytes: Some(client.memory().limit_bytes()),
         memory_plan: Some(client.memory().to_string()),
+        short_memory_bytes: (memory.pressure == Pressure::Short).then_some(memory.used_bytes),
+        holds_history: client.holds_history(),
         smallest_quota_bytes: Some(client.cluster_quota_bytes())
             .filter(|bytes| *bytes < client.quota_bytes()),
         members: members.collect(),

@@ -82,6 +82,21 @@ pub(crate) fn reply_unread() -> Status {
     Status::unavailable("the client has stopped reading the reply")
 }
 
+/// The member has ended a long read, because of the memory that it kept.
+pub(crate) fn read_ended() -> Status {
+    Status::unavailable(
+        "the member needs the memory that this read keeps: repeat it, or read the keys in pages",
+    )
+}
+
+/// The cluster has as many leases as its smallest member can hold.
+pub(crate) fn too_many_leases(leases_max: u64) -> Status {
+    Status::resource_exhausted(format!(
+        "the cluster has {leases_max} leases, which is the limit for the memory of its smallest member: revoke leases, \
+         or give the members more memory"
+    ))
+}
+
 /// The client has cancelled the call or disconnected.
 pub(crate) fn request_cancelled() -> Status {
     Status::cancelled("the client has cancelled the call")

@@ -2,6 +2,7 @@
 //!
 //! | resource | held | when it runs out |
 //! |---|---|---|
+//! | places for calls | until the response begins | the call is refused |
 //! | requests | until they are answered | the request is refused |
 //! | small replies | until HTTP/2 has written them | the reply is sent like a large one |
 //! | pieces of large replies | until HTTP/2 has written them | each connection continues with one piece of its own |
@@ -11,10 +12,12 @@
 //! | threads for short reads from disk | until the read ends | the request waits |
 //! | slots for [streams](crate::server::api::grpc::stream), which have buffers of their own | until the stream ends | the stream is refused |
 //!
-//! A client that stops reading therefore blocks no other connection.
+//! A client that stops reading therefore blocks no other connection. Each connection also has a few calls, a small
+//! request and an [urgent](super::admission) stream of its own, so that no other client can keep it from renewing a lease.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use prost::bytes::Bytes;
@@ -24,9 +27,12 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use super::Remote;
-use super::inbound::WindowUse;
+use super::buffers::Buffers;
+use super::long_reads::{Kept, LongRead, LongReads};
 use crate::server::api::errors;
-use crate::server::api::limits::{CONNECTION_STREAMS, MemoryLimits};
+use crate::server::api::limits::{CONNECTION_STREAMS, MemoryLimits, RequestLimits};
+use crate::server::node::metrics::Counter;
+use crate::server::node::quota::{Memory, MemoryPlan, Pressure};
 use crate::server::node::shards::RangePlaces;
 
 /// A reply of up to this size is small. A larger one is sent in pieces of this size.
@@ -40,6 +46,16 @@ const RESERVATION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How many calls of one connection may wait for their rate.
 const CONNECTION_WAITING_CALLS: usize = CONNECTION_STREAMS / 2;
+
+/// The calls of a connection, and the bytes of its requests, that need nothing of the member's budget.
+const OWN_CALLS: usize = 4;
+const OWN_REQUEST_BYTES: usize = 4 << 10;
+
+/// The calls of a member that is short of memory, apart from urgent ones.
+const SHORT_CALLS: usize = 64;
+
+/// The tasks and the queues of an idle stream. A waiting lock takes about as much.
+pub(crate) const STREAM_BYTES: u64 = 16 << 10;
 
 const MEMBER_TURNS: usize = 8;
 const CONNECTION_TURNS: usize = 2;
@@ -55,56 +71,174 @@ pub(crate) async fn acquire(semaphore: &Arc<Semaphore>, permits: u32) -> OwnedSe
     Arc::clone(semaphore).acquire_many_owned(permits).await.expect("the semaphore is never closed")
 }
 
-/// What all calls of a member may use together.
-pub(crate) struct Budget {
-    request_bytes: Arc<Semaphore>,
-    small_bytes: Arc<Semaphore>,
-    line_bytes: Arc<Semaphore>,
-    pieces: Arc<Semaphore>,
-    reserved_bytes: Arc<Semaphore>,
-    turns: Arc<Semaphore>,
-    reads: Arc<Semaphore>,
-    streams: Arc<Semaphore>,
-    /// How many requests wait for `reserved_bytes`.
-    waiting: AtomicUsize,
-    limits: MemoryLimits,
+/// A semaphore whose size follows the memory limit.
+struct Pool {
+    permits: Arc<Semaphore>,
+    size: AtomicUsize,
 }
 
-impl Default for Budget {
-    fn default() -> Budget {
-        Budget::new(MemoryLimits::default())
+impl Pool {
+    fn new(size: usize) -> Pool {
+        Pool { permits: semaphore(size), size: size.into() }
+    }
+
+    /// Moves towards a new size. Permits that are in use are removed by a later call.
+    fn resize(&self, wanted: usize) {
+        let size = self.size.load(Ordering::Relaxed);
+        let removed = self.permits.forget_permits(size.saturating_sub(wanted));
+        self.size.store(size.max(wanted) - removed, Ordering::Relaxed);
+        self.permits.add_permits(wanted.saturating_sub(size));
+    }
+
+    fn used(&self) -> usize {
+        self.size.load(Ordering::Relaxed).saturating_sub(self.permits.available_permits())
     }
 }
 
+/// What all calls of a member may use together.
+pub(crate) struct Budget {
+    request_bytes: Pool,
+    small_bytes: Pool,
+    line_bytes: Pool,
+    pieces: Pool,
+    reserved_bytes: Pool,
+    streams: Pool,
+    turns: Arc<Semaphore>,
+    reads: Arc<Semaphore>,
+    calls: AtomicUsize,
+    /// See [`Buffers::is_crowded`]. A call sets this, and only [`Budget::follow`] clears it.
+    is_crowded: Arc<AtomicBool>,
+    /// How many requests wait for `reserved_bytes`.
+    waiting: AtomicUsize,
+    requests: RequestLimits,
+    /// The memory limit for which the pools are sized.
+    limit_bytes: AtomicU64,
+    pub(crate) memory: Arc<Memory>,
+    pub(crate) long_reads: LongReads,
+    /// What a view of all this member's stores can keep, as the backstop has last seen it.
+    pub(crate) store_bytes: AtomicU64,
+    /// The share of each connection, by its address.
+    shares: Mutex<BTreeMap<usize, Weak<Share>>>,
+    /// The calls that were refused, and the reads that were ended, for lack of memory.
+    pub(crate) refused_calls: Counter,
+    pub(crate) ended_reads: Counter,
+}
+
+#[cfg(test)]
+impl Default for Budget {
+    fn default() -> Budget {
+        Budget::new(MemoryPlan::AMPLE, RequestLimits::DEFAULT, Arc::default())
+    }
+}
+
+/// The sizes of a budget's [pools](Budget::pools).
+fn pool_sizes(limits: MemoryLimits) -> [usize; 6] {
+    let MemoryLimits { request_bytes, reserved_bytes, streams, .. } = limits;
+    [
+        request_bytes,
+        reserved_bytes / 16,
+        reserved_bytes,
+        reserved_bytes / 4 / PIECE_BYTES,
+        reserved_bytes,
+        streams,
+    ]
+}
+
 impl Budget {
-    pub(crate) fn new(limits: MemoryLimits) -> Budget {
+    pub(crate) fn new(plan: MemoryPlan, requests: RequestLimits, memory: Arc<Memory>) -> Budget {
+        let sizes = pool_sizes(MemoryLimits::new(plan, requests));
+        let [request_bytes, small_bytes, line_bytes, pieces, reserved_bytes, streams] = sizes.map(Pool::new);
         Budget {
-            limits,
-            request_bytes: semaphore(limits.request_bytes),
-            small_bytes: semaphore(limits.reserved_bytes / 16),
-            line_bytes: semaphore(limits.reserved_bytes),
-            pieces: semaphore(limits.reserved_bytes / 4 / PIECE_BYTES),
-            reserved_bytes: semaphore(limits.reserved_bytes),
+            request_bytes,
+            small_bytes,
+            line_bytes,
+            pieces,
+            reserved_bytes,
+            streams,
             turns: semaphore(MEMBER_TURNS),
             reads: semaphore(MEMBER_READS),
-            streams: semaphore(limits.streams),
+            calls: AtomicUsize::new(0),
+            is_crowded: Arc::default(),
             waiting: AtomicUsize::new(0),
+            requests,
+            limit_bytes: plan.limit_bytes().into(),
+            memory,
+            long_reads: LongReads::default(),
+            store_bytes: AtomicU64::new(0),
+            shares: Mutex::default(),
+            refused_calls: Counter::default(),
+            ended_reads: Counter::default(),
         }
+    }
+
+    fn pools(&self) -> [&Pool; 6] {
+        [
+            &self.request_bytes,
+            &self.small_bytes,
+            &self.line_bytes,
+            &self.pieces,
+            &self.reserved_bytes,
+            &self.streams,
+        ]
+    }
+
+    fn plan(&self) -> MemoryPlan {
+        MemoryPlan::new(self.limit_bytes.load(Ordering::Relaxed))
+    }
+
+    fn limits(&self) -> MemoryLimits {
+        MemoryLimits::new(self.plan(), self.requests)
+    }
+
+    /// Moves the budget towards a plan. Only one thread may call this.
+    pub(crate) fn follow(&self, plan: MemoryPlan) {
+        self.limit_bytes.store(plan.limit_bytes(), Ordering::Relaxed);
+        for (pool, size) in self.pools().into_iter().zip(pool_sizes(self.limits())) {
+            pool.resize(size);
+        }
+        let has_many_calls = self.calls.load(Ordering::Relaxed) >= plan.calls() / 2;
+        let is_pressed = self.memory.latest().pressure > Pressure::None;
+        self.is_crowded.store(has_many_calls || is_pressed, Ordering::Relaxed);
+    }
+
+    /// The memory of the requests and the reservations.
+    pub(crate) fn held_bytes(&self) -> u64 {
+        (self.request_bytes.used() + self.reserved_bytes.used() + self.line_bytes.used()) as u64
+    }
+
+    fn lock_shares(&self) -> MutexGuard<'_, BTreeMap<usize, Weak<Share>>> {
+        self.shares.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The shares of all connections.
+    pub(crate) fn shares(&self) -> Vec<Arc<Share>> {
+        self.lock_shares().values().filter_map(Weak::upgrade).collect()
+    }
+
+    /// Counts a call that the member refuses because it is short of memory, and returns its error.
+    pub(crate) fn refuse_for_memory(&self) -> Status {
+        self.refused_calls.add(1);
+        errors::too_many()
     }
 
     /// Waits for memory for a line of the JSON gateway. Returns `None` if the line would take more than half of all.
     pub(crate) async fn line(&self, bytes: usize) -> Option<Permit> {
-        let bytes = (bytes <= self.limits.reserved_bytes / 2).then_some(bytes as u32)?;
-        Some(Permit { _connection: None, _member: Some(acquire(&self.line_bytes, bytes).await) })
+        let bytes = (bytes <= self.limits().reserved_bytes / 2).then_some(bytes as u32)?;
+        Some(Permit { _connection: None, _member: Some(acquire(&self.line_bytes.permits, bytes).await) })
     }
 }
 
 /// What the calls of one connection may use.
 pub(crate) struct Share {
     pub(crate) remote: Remote,
-    pub(crate) window: WindowUse,
+    pub(crate) buffers: Arc<Buffers>,
     member: Arc<Budget>,
+    /// The memory limit for which its semaphores are sized.
+    limit_bytes: u64,
+    calls: AtomicUsize,
     request_bytes: Arc<Semaphore>,
+    own_request_bytes: Arc<Semaphore>,
+    own_stream: Arc<Semaphore>,
     /// Its places for the ranges of a sharded cluster.
     pub(crate) ranges: RangePlaces,
     /// One piece that does not count against the member's budget.
@@ -133,13 +267,34 @@ impl Permit {
 /// The memory that a request holds. Dropping it gives it back.
 pub(crate) struct Held {
     connection: OwnedSemaphorePermit,
-    member: OwnedSemaphorePermit,
+    member: Option<OwnedSemaphorePermit>,
+    /// What it has of its connection's own bytes instead.
+    own: Option<OwnedSemaphorePermit>,
 }
 
 impl Held {
     pub(crate) fn merge(&mut self, more: Held) {
         self.connection.merge(more.connection);
-        self.member.merge(more.member);
+        merge_into(&mut self.member, more.member);
+        merge_into(&mut self.own, more.own);
+    }
+}
+
+fn merge_into(held: &mut Option<OwnedSemaphorePermit>, more: Option<OwnedSemaphorePermit>) {
+    match (held.as_mut(), more) {
+        (Some(held), Some(more)) => held.merge(more),
+        (None, more) => *held = more,
+        (Some(_), None) => {}
+    }
+}
+
+/// The place of a call, until this is dropped.
+pub(crate) struct Place(Arc<Share>);
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        self.0.calls.fetch_sub(1, Ordering::Relaxed);
+        self.0.member.calls.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -161,60 +316,131 @@ impl Share {
     }
 
     pub(crate) fn of_client(member: &Arc<Budget>, remote: Remote) -> Arc<Share> {
-        Arc::new(Share {
+        let plan = member.plan();
+        let limits = MemoryLimits::new(plan, member.requests);
+        let share = Arc::new(Share {
             remote,
-            window: WindowUse::default(),
+            buffers: Arc::new(Buffers::new(Arc::clone(&member.is_crowded))),
             member: Arc::clone(member),
+            limit_bytes: plan.limit_bytes(),
+            calls: AtomicUsize::new(0),
             own_piece: semaphore(1),
-            request_bytes: semaphore(member.limits.connection_request_bytes()),
+            request_bytes: semaphore(limits.connection_request_bytes()),
+            own_request_bytes: semaphore(OWN_REQUEST_BYTES),
+            own_stream: semaphore(1),
             ranges: RangePlaces::default(),
-            pieces: semaphore(member.limits.reserved_bytes / 32 / PIECE_BYTES),
-            reserved_bytes: semaphore(member.limits.connection_reserved_bytes()),
+            pieces: semaphore(limits.reserved_bytes / 32 / PIECE_BYTES),
+            reserved_bytes: semaphore(limits.connection_reserved_bytes()),
             turns: semaphore(CONNECTION_TURNS),
             reads: semaphore(CONNECTION_READS),
             streams: semaphore(CONNECTION_STREAMS),
             waiting_calls: semaphore(CONNECTION_WAITING_CALLS),
-        })
+        });
+        member.lock_shares().insert(Arc::as_ptr(&share).addr(), Arc::downgrade(&share));
+        share
     }
 
+    pub(crate) fn budget(&self) -> &Budget {
+        &self.member
+    }
+
+    /// A connection follows a memory limit that falls. It gains from a higher one only when its client connects again.
     pub(crate) fn limits(&self) -> MemoryLimits {
-        self.member.limits
+        let limit_bytes = self.limit_bytes.min(self.member.plan().limit_bytes());
+        MemoryLimits::new(MemoryPlan::new(limit_bytes), self.member.requests)
+    }
+
+    /// A place for a call, if one is free now. `is_urgent` is asked only if places are scarce.
+    pub(crate) fn call(self: &Arc<Share>, is_urgent: impl FnOnce() -> bool) -> Result<Place, Status> {
+        let budget = &self.member;
+        let own_calls = self.calls.fetch_add(1, Ordering::Relaxed);
+        let calls = budget.calls.fetch_add(1, Ordering::Relaxed);
+        let place = Place(Arc::clone(self));
+        if own_calls < OWN_CALLS || calls < SHORT_CALLS {
+            return Ok(place);
+        }
+        let calls_max = budget.plan().calls();
+        if calls >= calls_max / 2 {
+            budget.is_crowded.store(true, Ordering::Relaxed);
+        }
+        if calls >= calls_max {
+            return Err(errors::too_many());
+        }
+        let is_short = budget.memory.is_short();
+        // The last eighth is for urgent calls.
+        let is_scarce = is_short || calls >= calls_max - calls_max / 8;
+        if !is_scarce || is_urgent() {
+            return Ok(place);
+        }
+        Err(if is_short { budget.refuse_for_memory() } else { errors::too_many() })
     }
 
     /// Takes memory for `count` more bytes of a request that holds `before`.
     pub(crate) fn hold(&self, count: usize, before: usize) -> Result<Held, Status> {
-        let member = &self.member.request_bytes;
-        let is_small = before + count <= SMALL_REQUEST_BYTES;
+        let member = &self.member.request_bytes.permits;
         // A connection's own renewals and reads must pass its large writes too.
-        let is_scarce = member.available_permits() < self.limits().request_bytes / 4
-            || self.request_bytes.available_permits() < self.limits().request_bytes / 16;
-        if !is_small && is_scarce {
+        let is_scarce = || {
+            member.available_permits() < self.member.limits().request_bytes / 4
+                || self.request_bytes.available_permits() < self.limits().request_bytes / 16
+        };
+        if before + count > SMALL_REQUEST_BYTES && is_scarce() {
             return Err(errors::too_many());
         }
         // A frame has at most 16 MiB.
         let take = |memory: &Arc<Semaphore>| {
             Arc::clone(memory).try_acquire_many_owned(count as u32).map_err(|_| errors::too_many())
         };
-        Ok(Held { connection: take(&self.request_bytes)?, member: take(member)? })
+        let connection = take(&self.request_bytes)?;
+        Ok(match take(member) {
+            Ok(member) => Held { connection, member: Some(member), own: None },
+            Err(_) => Held { connection, member: None, own: Some(take(&self.own_request_bytes)?) },
+        })
     }
 
     /// The member's memory that no request holds.
     #[cfg(test)]
     pub(crate) fn free_bytes(&self) -> usize {
-        self.member.request_bytes.available_permits()
+        self.member.request_bytes.permits.available_permits()
     }
 
     /// Memory for a whole reply, if the reply is small and the memory is free now.
     pub(crate) fn small(&self, bytes: usize) -> Option<Permit> {
         let bytes = (bytes <= PIECE_BYTES).then_some(bytes as u32)?;
-        let member = Arc::clone(&self.member.small_bytes).try_acquire_many_owned(bytes).ok()?;
+        let member = Arc::clone(&self.member.small_bytes.permits).try_acquire_many_owned(bytes).ok()?;
         Some(Permit { _connection: None, _member: Some(member) })
     }
 
     /// A slot for a long-lived stream, if one is free now.
-    pub(crate) fn stream(&self) -> Option<Permit> {
-        let take = |slots: &Arc<Semaphore>| Arc::clone(slots).try_acquire_owned().ok();
-        Some(Permit { _connection: Some(take(&self.streams)?), _member: Some(take(&self.member.streams)?) })
+    pub(crate) fn stream(&self, is_urgent: bool) -> Result<Permit, Status> {
+        let budget = &self.member;
+        let take =
+            |slots: &Arc<Semaphore>| Arc::clone(slots).try_acquire_owned().map_err(|_| errors::too_many());
+        let _connection = Some(take(&self.streams)?);
+        // The backstop would close a connection for more streams.
+        let is_short = budget.memory.is_short()
+            && budget.streams.used() as u64 * STREAM_BYTES >= budget.plan().pressed_bytes() / 2;
+        let slot = if is_short { Err(errors::too_many()) } else { take(&budget.streams.permits) };
+        let slot = match slot {
+            Err(_) if is_urgent => take(&self.own_stream),
+            Err(_) if is_short => Err(budget.refuse_for_memory()),
+            slot => slot,
+        };
+        Ok(Permit { _connection, _member: Some(slot?) })
+    }
+
+    pub(crate) fn open_streams(&self) -> usize {
+        CONNECTION_STREAMS - self.streams.available_permits()
+    }
+
+    /// Counts a read that keeps a part of the store while it waits.
+    pub(crate) fn long_read(&self, kept: Kept) -> LongRead {
+        self.member.long_reads.begin(kept)
+    }
+
+    /// What a read keeps whose view is about as old as the latest one, if it has no more than `size_bytes`.
+    pub(crate) fn latest(&self, size_bytes: u64) -> Kept {
+        let store_bytes = self.member.store_bytes.load(Ordering::Relaxed);
+        Kept { turnover_bytes: self.member.memory.turnover_bytes(), size_bytes: size_bytes.min(store_bytes) }
     }
 
     /// A place for a call that waits for its rate, if one is free now.
@@ -233,14 +459,17 @@ impl Share {
     /// Whether the connection only waits for its client to read the end of a stream. A call holds the share
     /// while its handler runs, and a stream holds its slot until its status is sent.
     pub(crate) fn has_only_ended_streams(self: &Arc<Share>) -> bool {
-        Arc::strong_count(self) == 1 && self.streams.available_permits() < CONNECTION_STREAMS
+        Arc::strong_count(self) == 1 && self.open_streams() > 0
     }
 
     /// Waits for memory for one piece.
     pub(crate) async fn piece(&self) -> Permit {
         let shared = async {
             let connection = acquire(&self.pieces, 1).await;
-            Permit { _connection: Some(connection), _member: Some(acquire(&self.member.pieces, 1).await) }
+            Permit {
+                _connection: Some(connection),
+                _member: Some(acquire(&self.member.pieces.permits, 1).await),
+            }
         };
         tokio::select! {
             biased;
@@ -261,7 +490,7 @@ impl Share {
         let reserve = async {
             let connection = acquire(&self.reserved_bytes, bytes as u32).await;
             let _waiting = Waiting::new(&self.member.waiting);
-            let member = acquire(&self.member.reserved_bytes, bytes as u32).await;
+            let member = acquire(&self.member.reserved_bytes.permits, bytes as u32).await;
             Some(Permit { _connection: Some(connection), _member: Some(member) })
         };
         timeout(RESERVATION_TIMEOUT, reserve).await.map_err(|_| errors::too_many())
@@ -290,6 +519,12 @@ impl Share {
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Status> {
         in_turn([&self.reads, &self.member.reads], work).await
+    }
+}
+
+impl Drop for Share {
+    fn drop(&mut self) {
+        self.member.lock_shares().remove(&std::ptr::from_ref(self).addr());
     }
 }
 
@@ -359,6 +594,50 @@ mod tests {
         let small = take_all(SMALL_REQUEST_BYTES);
         assert_eq!((large.len(), small.len()), (145, 240));
         assert!(Share::of(&budget).hold(1 << 20, 0).is_ok());
+    }
+
+    fn small_budget() -> Arc<Budget> {
+        Arc::new(Budget::new(MemoryPlan::new(256 << 20), RequestLimits::DEFAULT, Arc::default()))
+    }
+
+    #[test]
+    fn other_connections_cannot_keep_one_from_renewing_a_lease() {
+        let budget = small_budget();
+        let greedy: Vec<_> = (0..8).map(|_| Share::of(&budget)).collect();
+        let mut held = (Vec::new(), Vec::new(), Vec::new());
+        for share in &greedy {
+            held.0.extend(std::iter::from_fn(|| share.call(|| true).ok()));
+            held.1.extend(std::iter::from_fn(|| share.hold(64, 0).ok()));
+            held.2.extend(std::iter::from_fn(|| share.stream(true).ok()));
+        }
+        assert_eq!((held.0.len(), held.2.len()), (8192 + 7 * OWN_CALLS, 4096 + 6));
+
+        let polite = Share::of(&budget);
+        assert!(polite.call(|| false).is_ok() && polite.hold(100, 0).is_ok() && polite.stream(true).is_ok());
+        assert!(polite.stream(false).is_err() && polite.hold(OWN_REQUEST_BYTES + 1, 0).is_err());
+    }
+
+    #[test]
+    fn the_last_calls_are_for_urgent_ones() {
+        let share = Share::of(&small_budget());
+        let ordinary = Vec::from_iter(std::iter::from_fn(|| share.call(|| false).ok()));
+        let urgent = Vec::from_iter(std::iter::from_fn(|| share.call(|| true).ok()));
+        assert_eq!((ordinary.len(), urgent.len()), (7168, 1024));
+    }
+
+    #[test]
+    fn a_budget_shrinks_as_its_memory_comes_back() {
+        let budget = Arc::<Budget>::default();
+        let share = Share::of(&budget);
+        let held = share.hold(10 << 20, 0);
+        let small = MemoryPlan::new(256 << 20);
+        budget.follow(small);
+        assert_eq!((share.free_bytes(), share.limits().request_bytes), (0, 8 << 20));
+        drop(held);
+        budget.follow(small);
+        assert_eq!(share.free_bytes(), 8 << 20);
+        budget.follow(MemoryPlan::AMPLE);
+        assert_eq!(share.free_bytes(), 256 << 20);
     }
 
     #[tokio::test]

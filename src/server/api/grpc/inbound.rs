@@ -29,9 +29,13 @@ pub(crate) const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
 pub(crate) struct WindowUse(Arc<AtomicUsize>);
 
 impl WindowUse {
+    pub(crate) fn bytes(&self) -> usize {
+        self.0.load(Ordering::Relaxed)
+    }
+
     /// A full window would hold up every call of the connection.
     pub(crate) fn is_above_half(&self) -> bool {
-        self.0.load(Ordering::Relaxed) > CONNECTION_WINDOW_BYTES as usize / 2
+        self.bytes() > CONNECTION_WINDOW_BYTES as usize / 2
     }
 }
 

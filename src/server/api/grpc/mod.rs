@@ -4,13 +4,16 @@
 //! answered. [`budget`](crate::server::api::grpc::budget) limits the replies, and [`sender`](crate::server::api::grpc::sender) sends them.
 //! Long-lived calls are in [`stream`](crate::server::api::grpc::stream).
 
+pub(crate) mod admission;
 mod body;
 pub(crate) mod budget;
+pub(crate) mod buffers;
 pub(crate) mod call;
 pub(crate) mod client_version;
 pub(crate) mod counters;
 mod gzip;
 pub(crate) mod inbound;
+pub(crate) mod long_reads;
 pub(crate) mod repeated;
 pub(crate) mod reply;
 pub(crate) mod retries;
@@ -43,13 +46,14 @@ use self::call::Call;
 use self::counters::Calls;
 use self::repeated::Bounded;
 use self::reply::{PREFIX_BYTES, Reply};
+use self::retries::Retries;
 use self::sender::Sender;
 use self::trace::Trace;
 use super::errors;
-use super::limits::{MemoryLimits, RequestLimits};
+use super::limits::RequestLimits;
 use super::member::caller;
 use super::observe::Observers;
-use crate::server::node::quota::MemoryPlan;
+use crate::server::node::quota::Memory;
 use crate::server::proto::metadata;
 
 /// The time in which a whole request must arrive.
@@ -73,15 +77,17 @@ pub(crate) struct Intake {
     pub(crate) limits: RequestLimits,
 }
 
+#[cfg(test)]
 impl Default for Intake {
     fn default() -> Intake {
-        Intake::new(RequestLimits::DEFAULT, MemoryPlan::AMPLE, Arc::default())
+        let calls = Arc::new(Calls::new(Arc::default()));
+        Intake { budget: Arc::default(), calls, limits: RequestLimits::DEFAULT }
     }
 }
 
 impl Intake {
-    pub(crate) fn new(limits: RequestLimits, memory: MemoryPlan, observers: Arc<Observers>) -> Intake {
-        let budget = Arc::new(Budget::new(MemoryLimits::new(memory, limits)));
+    pub(crate) fn new(limits: RequestLimits, memory: Arc<Memory>, observers: Arc<Observers>) -> Intake {
+        let budget = Arc::new(Budget::new(memory.plan(), limits, memory));
         let calls = Arc::new(Calls::new(observers));
         Intake { budget, calls, limits }
     }
@@ -153,7 +159,8 @@ impl Intake {
             Ok(begun) => begun,
             Err(status) => return refused(call, status),
         };
-        let (mut sender, body) = Sender::new(share, call, reservation);
+        let kept = share.latest(u64::MAX);
+        let (mut sender, body) = Sender::new(share, call, reservation, kept);
         let runtime = Handle::current();
         spawn_blocking(caller::inherit_blocking(move || {
             let outcome = produce(&mut |message| {
@@ -173,6 +180,16 @@ impl Intake {
         let call = is_counted.then(|| Call::begin(&self.calls, &request, true));
         drain(request.into_body()).await;
         call.into_iter().for_each(|call| call.end(Some(&error)));
+        error.into_http()
+    }
+
+    /// The same without a wait for the rest of the request, for a member that has too many calls.
+    pub(crate) fn refuse_unread(&self, request: &Request<RequestBody>, error: Status) -> Response<()> {
+        let path = request.uri().path();
+        let error = Retries::of(path).reword(error);
+        if Calls::is_listed(path) {
+            Call::begin(&self.calls, request, true).end(Some(&error));
+        }
         error.into_http()
     }
 
@@ -202,7 +219,9 @@ impl Intake {
             // A client with an expired token must learn of that, so that it logs in again.
             return authorized.and(Err(refusal));
         }
-        authorized.map(|()| decoded)
+        authorized?;
+        admission::check_memory(&trace.request(), share)?;
+        Ok(decoded)
     }
 
     /// The decompressed bytes of a request, and their part of the memory for requests.

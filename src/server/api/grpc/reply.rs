@@ -225,9 +225,15 @@ impl Reply {
         self.length
     }
 
-    /// Whether the next piece may block on a disk. A scan is the last part of its reply.
+    /// The view from which keys are still to be read. A scan is the last part of its reply.
+    pub(crate) fn view(&self) -> Option<&SharedEngine> {
+        let Part::Scan(_, scan) = self.parts.back()? else { return None };
+        Some(&scan.view)
+    }
+
+    /// Whether the next piece may block on a disk.
     pub(crate) fn reads_disk(&self) -> bool {
-        matches!(self.parts.back(), Some(Part::Scan(_, scan)) if scan.view.is_on_disk())
+        self.view().is_some_and(SharedEngine::is_on_disk)
     }
 
     /// Encodes up to [`PIECE_BYTES`]. The piece is shorter, or empty, after much was read and left out.

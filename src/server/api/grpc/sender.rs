@@ -16,6 +16,7 @@ use tonic::body::Body;
 
 use super::budget::{Permit, Share};
 use super::call::Call;
+use super::long_reads::{Kept, LongRead};
 use super::reply::Reply;
 use crate::server::api::errors;
 
@@ -39,7 +40,9 @@ pub(crate) fn body(mut reply: Reply, share: Arc<Share>, call: Call) -> Body {
             whole_body(whole)
         }
         first => {
-            let (mut sender, body) = Sender::new(share, call, reply.reservation.take());
+            // A list shares its keys and values with a store in memory.
+            let kept = reply.view().map_or_else(|| share.latest(reply.remaining() as u64), Kept::of);
+            let (mut sender, body) = Sender::new(share, call, reply.reservation.take(), kept);
             tokio::spawn(async move {
                 let sent = async {
                     if let Some(piece) = first {
@@ -89,21 +92,29 @@ pub(crate) struct Sender {
     share: Arc<Share>,
     call: Call,
     reservation: Option<Permit>,
+    read: LongRead,
     /// Whether only a part of a message has been sent.
     is_inside_message: bool,
 }
 
 impl Sender {
-    pub(crate) fn new(share: Arc<Share>, call: Call, reservation: Option<Permit>) -> (Sender, Body) {
+    pub(crate) fn new(
+        share: Arc<Share>,
+        call: Call,
+        reservation: Option<Permit>,
+        kept: Kept,
+    ) -> (Sender, Body) {
+        let read = share.long_read(kept);
         let (channel, body) = Channel::new(1);
-        (Sender { channel, share, call, reservation, is_inside_message: false }, Body::new(body))
+        (Sender { channel, share, call, reservation, read, is_inside_message: false }, Body::new(body))
     }
 
     /// Sends a framed reply.
     pub(crate) async fn send(&mut self, mut reply: Reply) -> Result<(), Status> {
         while reply.remaining() > 0 {
             let permit = self.share.piece();
-            let permit = wait(permit, &self.share, &self.call, self.reservation.is_some()).await?;
+            let permit =
+                self.read.run(wait(permit, &self.share, &self.call, self.reservation.is_some())).await?;
             let piece;
             (piece, reply) = if reply.reads_disk() {
                 self.share.read(move || (reply.next_piece(), reply)).await?
@@ -124,17 +135,17 @@ impl Sender {
         }
         self.call.trace.count_sent(piece.len());
         let sent = wait(self.channel.send_data(piece), &self.share, &self.call, self.reservation.is_some());
-        sent.await?.map_err(|_| errors::request_cancelled())?;
+        self.read.run(sent).await?.map_err(|_| errors::request_cancelled())?;
         self.is_inside_message = true;
         Ok(())
     }
 
     /// Frees the reservation and sends the outcome, which waits until the client reads again or disconnects.
     pub(crate) async fn end(self, outcome: Result<(), Status>) {
-        let Sender { mut channel, call, reservation, is_inside_message, .. } = self;
+        let Sender { mut channel, call, reservation, read, is_inside_message, .. } = self;
         let status = outcome.err().unwrap_or_else(|| Status::ok(""));
         call.end(Some(&status));
-        drop(reservation);
+        drop((reservation, read));
         if is_inside_message {
             channel.abort(reset(status));
         } else {

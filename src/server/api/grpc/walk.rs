@@ -13,6 +13,7 @@ use tokio::sync::oneshot;
 use tonic::Status;
 
 use super::budget::Share;
+use super::long_reads::Kept;
 use crate::core::kv::{EngineError, Key, KeyRange, KeyValue, Members, Position, Sessions, View};
 use crate::core::machine::{IndexRow, Indexed, Reference, Row, Sizes, Table, Tables, Usage};
 use crate::core::raft::Bytes;
@@ -225,7 +226,8 @@ impl Share {
         }
         let view = view.clone();
         let (call, _waiting) = oneshot::channel::<()>();
-        self.compute(false, move || work(&Walk::new(&view, &|_| !call.is_closed()))).await
+        let mut read = self.long_read(Kept::of(&view));
+        read.run(self.compute(false, move || work(&Walk::new(&view, &|_| !call.is_closed())))).await
     }
 }
 

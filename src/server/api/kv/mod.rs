@@ -58,6 +58,9 @@ impl KvService {
         share: Arc<Share>,
     ) -> Result<Reply, Status> {
         routing.is_serializable = matches!(&request, Request::Txn(txn) if translate::is_serializable(txn));
+        if matches!(&request, Request::DeleteRange(delete) if !delete.range_end.is_empty()) {
+            Box::pin(self.member.client.pace_delete()).await;
+        }
         let (op, step) = translate::operation(request, self.txn_ops)?;
         if let Op::Txn(txn) = &op {
             txn.check_within(self.txn_ops).map_err(errors::refused)?;

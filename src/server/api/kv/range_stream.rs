@@ -1,7 +1,7 @@
 //! Serves `RangeStream`: a range in chunks that, merged, are the reply of `Range`.
 //!
 //! All chunks come from one view, so a compaction does not end the stream. A view keeps replaced values in memory, so
-//! the stream ends if its client stops reading. It also ends if its caller may no longer read the range.
+//! the stream ends if its client stops reading or the member needs that memory. It also ends if its caller may no longer read the range.
 
 use std::sync::Arc;
 
@@ -16,6 +16,7 @@ use crate::core::machine::{Visit, count_at, visits_at};
 use crate::server::api::backend::{Routing, readable};
 use crate::server::api::errors;
 use crate::server::api::grpc::budget::Held;
+use crate::server::api::grpc::long_reads::Kept;
 use crate::server::api::grpc::reply::{Reply, work_of};
 use crate::server::api::grpc::sender::READ_TIMEOUT;
 use crate::server::api::grpc::stream::Writer;
@@ -93,9 +94,10 @@ impl KvService {
         caller::hold(HeldKeys { read: range.keys.clone(), written: None })?;
         let revision = readable(&view, revision)?;
         let latest = view.position().revision;
-        let send = async |response: Reply| {
+        let mut read = writer.share().long_read(Kept::of(&view));
+        let mut send = async |response: Reply| {
             let sent = writer.send_reply(Reply::of(&()).with_nested(RANGE_RESPONSE, response));
-            timeout(READ_TIMEOUT, sent).await.map_err(|_| errors::reply_unread())?
+            read.run(async { timeout(READ_TIMEOUT, sent).await.map_err(|_| errors::reply_unread())? }).await
         };
 
         let limit = if range.count_only { 0 } else { shape.limit };

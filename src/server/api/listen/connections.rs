@@ -18,13 +18,17 @@ use tonic::Status;
 use tonic::body::Body;
 
 use super::cork::Corked;
+use super::http2::Admission;
 use super::sockets::{Listener, Socket};
 use super::workers::{Job, Workers};
 use super::{Answer, Api, BEGINNING_TIMEOUT, Service, http1, http2};
+use crate::server::api::grpc::admission::is_urgent;
 use crate::server::api::grpc::budget::Share;
+use crate::server::api::grpc::sender::READ_TIMEOUT;
 use crate::server::api::grpc::{Remote, RequestBody, is_grpc};
 use crate::server::api::observe::Closure;
 use crate::server::api::web::response::{TEXT, text};
+use crate::server::node::quota::Pressure;
 use crate::server::tls::refusals::{self, Ends};
 use crate::server::tls::{self, ClientName, Credentials, Stream};
 
@@ -40,6 +44,9 @@ const METRICS_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a stopping member waits for a client to read the end of its streams.
 const STREAM_END_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// The time between two new connections of a member that is near its memory limit.
+const PRESSED_ACCEPT_PAUSE: Duration = Duration::from_millis(20);
 
 /// The settings of a listening port.
 #[derive(Clone, Default)]
@@ -100,21 +107,62 @@ pub(crate) async fn serve_on(
         };
         // A client that is turned away asks another member.
         let Some(permit) = api.connections.admit(&api.router, service, ends) else { continue };
+        let memory = api.router.member.client.memory_gauge();
+        if let Some(bytes) = memory.plan().receive_buffer_bytes(api.connections.open_clients()) {
+            socket.limit_received(bytes);
+        }
+        let is_pressed = memory.latest().pressure > Pressure::None;
         let api = Arc::clone(&api);
         let credentials = credentials.clone();
         spawn(Box::pin(async move {
-            let opening = open(socket, ends, credentials.as_deref(), service);
-            let outcome = match timeout(BEGINNING_TIMEOUT, opening).await {
-                Ok(Ok(opened)) => serve_connection(opened, ends, &api).await,
-                // The client has left, or the handshake has logged its failure.
-                Ok(Err(_)) => Ok(()),
-                Err(_) => Err(Closure::NoRequest),
-            };
-            if let Err(closure) = outcome {
-                api.router.intake.calls.closures.report(closure, ends);
-            }
+            serve_socket(socket, ends, credentials.as_deref(), service, &api).await;
             drop(permit);
         }));
+        // A refusal would lock out the operator too. A pause only keeps new connections from outrunning the backstop.
+        if is_pressed {
+            tokio::time::sleep(PRESSED_ACCEPT_PAUSE).await;
+        }
+    }
+}
+
+/// Serves a connection from its first byte until its socket is closed.
+async fn serve_socket(
+    socket: Socket,
+    ends: Option<Ends>,
+    credentials: Option<&Credentials>,
+    service: Service,
+    api: &Arc<Api>,
+) {
+    let Ok((stream, closer)) = socket.register() else { return };
+    let opened = match timeout(BEGINNING_TIMEOUT, open(stream, ends, credentials, service)).await {
+        Ok(Ok(opened)) => opened,
+        // The client has left, or the handshake has logged its failure.
+        Ok(Err(_)) => return,
+        Err(_) => return api.router.intake.calls.closures.report(Closure::NoRequest, ends),
+    };
+    let Opened { stream, service, uses_tls, name } = opened;
+    let remote = Remote::new(ends.map(|ends| ends.remote), uses_tls, name);
+    let share = Share::of_client(&api.router.intake.budget, remote);
+    let outcome = tokio::select! {
+        biased;
+        () = share.buffers.evicted() => Err(Closure::Memory),
+        outcome = serve_connection(stream, service, &share, api) => outcome,
+    };
+    if let Err(closure) = outcome {
+        api.router.intake.calls.closures.report(closure, ends);
+    }
+
+    let mut closing = api.router.member.closing.subscribe();
+    let give_up = async {
+        if !matches!(outcome, Err(Closure::Memory | Closure::Unresponsive)) {
+            drop(timeout(READ_TIMEOUT, share.buffers.evicted()).await);
+        }
+    };
+    tokio::select! {
+        // If the connection is broken, the kernel has nothing left to send.
+        _ = closer.close(give_up) => {}
+        // A stopping member leaves the rest to the kernel.
+        _ = closing.wait_for(|closes| *closes) => {}
     }
 }
 
@@ -127,12 +175,11 @@ fn log_failed_accept(error: &io::Error) {
 
 /// Performs the TLS handshake, if the port has credentials.
 async fn open(
-    socket: Socket,
+    stream: Stream,
     ends: Option<Ends>,
     credentials: Option<&Credentials>,
     service: Service,
 ) -> io::Result<Opened> {
-    let stream = socket.register()?;
     let Some(credentials) = credentials else {
         return Ok(Opened { stream, service, uses_tls: false, name: None });
     };
@@ -174,6 +221,16 @@ fn only_http() -> http::Response<Body> {
     Status::unimplemented("this port serves only HTTP: use an address from --listen-client-urls").into_http()
 }
 
+/// The response to a call that has found no place.
+fn refusal(api: &Api, request: &http::Request<RequestBody>, error: Status) -> http::Response<()> {
+    if is_grpc(request) {
+        return api.router.intake.refuse_unread(request, error);
+    }
+    let mut response = http::Response::new(());
+    *response.status_mut() = StatusCode::TOO_MANY_REQUESTS;
+    response
+}
+
 /// The future of a response is moved several times on its way into a task, so all of it is in one box.
 fn answer(api: Arc<Api>, service: Service, request: http::Request<RequestBody>) -> Answer {
     let at_once = |response| -> Answer { Box::pin(ready(Ok(response))) };
@@ -187,13 +244,15 @@ fn answer(api: Arc<Api>, service: Service, request: http::Request<RequestBody>) 
 }
 
 /// Serves a connection until it ends, or until the member stops and has answered the calls in progress.
-async fn serve_connection(opened: Opened, ends: Option<Ends>, api: &Arc<Api>) -> Result<(), Closure> {
-    let Opened { stream, service, uses_tls, name } = opened;
-    let remote = Remote::new(ends.map(|ends| ends.remote), uses_tls, name);
-    let share = Share::of_client(&api.router.intake.budget, remote);
-    let stream = Corked::new(stream);
+async fn serve_connection(
+    stream: Stream,
+    service: Service,
+    share: &Arc<Share>,
+    api: &Arc<Api>,
+) -> Result<(), Closure> {
+    let stream = Corked::new(stream, Arc::clone(&share.buffers));
     let (stop, stopped) = oneshot::channel();
-    let mut serving = pin!(stream.drive(serve_http(&stream, service, &share, api, stopped)));
+    let mut serving = pin!(stream.drive(serve_http(&stream, service, share, api, stopped)));
     let mut closing = api.router.member.closing.subscribe();
     tokio::select! {
         outcome = &mut serving => {
@@ -222,9 +281,12 @@ async fn serve_http(
     if is_http2 {
         let answer = |request: http::Request<_>| {
             let request = request.map(|frames| RequestBody::of_http2(Arc::clone(share), frames));
-            answer(Arc::clone(api), service, request)
+            match share.call(|| is_grpc(&request) && is_urgent(request.uri().path())) {
+                Ok(place) => Admission::Taken(answer(Arc::clone(api), service, request), Some(place)),
+                Err(error) => Admission::Refused(refusal(api, &request, error)),
+            }
         };
-        return http2::serve(stream, api.router.intake.limits, &share.window, answer, &mut stop).await;
+        return http2::serve(stream, api.router.intake.limits, &share.buffers, answer, &mut stop).await;
     }
     let answer = |request: http::Request<_>| {
         let request = request.map(|frames| RequestBody::of_http1(Arc::clone(share), frames));

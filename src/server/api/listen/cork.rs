@@ -15,6 +15,7 @@ use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
 
+use crate::server::api::grpc::buffers::Buffers;
 use crate::server::tls::Stream;
 
 /// The size of the buffer. A connection has one only while bytes are unsent.
@@ -26,12 +27,16 @@ const FIRST_BUFFER_BYTES: usize = 1 << 10;
 /// A connection that has read this much lets the other tasks of its thread run.
 const TURN_BYTES: usize = 64 << 10;
 
+/// The same at a crowded member. h2 takes memory for every call in these bytes before any can be refused.
+const CROWDED_TURN_BYTES: usize = 4 << 10;
+
 /// A stream with a write buffer. All clones belong to one task, so the lock is never contended.
 #[derive(Clone)]
 pub(crate) struct Corked(Arc<Mutex<Buffered>>);
 
 struct Buffered {
     stream: Stream,
+    buffers: Arc<Buffers>,
     buffer: Vec<u8>,
     /// How much of the buffer the stream has taken.
     written: usize,
@@ -52,6 +57,10 @@ impl Buffered {
         self.has_timed_out |= matches!(error.kind(), TimedOut | HostUnreachable | NetworkUnreachable);
     }
 
+    fn is_turn_over(&self) -> bool {
+        self.turn_bytes >= if self.buffers.is_crowded() { CROWDED_TURN_BYTES } else { TURN_BYTES }
+    }
+
     fn poll_receive(&mut self, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         if !self.peeked.is_empty() {
             let count = self.peeked.len().min(buffer.remaining());
@@ -59,7 +68,7 @@ impl Buffered {
             self.peeked = self.peeked[count..].to_vec();
             return Poll::Ready(Ok(()));
         }
-        if self.turn_bytes >= TURN_BYTES {
+        if self.is_turn_over() {
             context.waker().wake_by_ref();
             return Poll::Pending;
         }
@@ -74,6 +83,14 @@ impl Buffered {
         if self.buffer.is_empty() {
             return Poll::Ready(Ok(()));
         }
+        let sent = self.poll_send_buffer(context);
+        if sent.is_pending() {
+            self.buffers.note_blocked();
+        }
+        sent
+    }
+
+    fn poll_send_buffer(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         while self.written < self.buffer.len() {
             let written =
                 ready!(Pin::new(&mut self.stream).poll_write(context, &self.buffer[self.written..]));
@@ -83,6 +100,7 @@ impl Buffered {
             }
         }
         ready!(Pin::new(&mut self.stream).poll_flush(context))?;
+        self.buffers.note_written(self.written);
         self.buffer = Vec::new();
         self.written = 0;
         Poll::Ready(Ok(()))
@@ -90,9 +108,10 @@ impl Buffered {
 }
 
 impl Corked {
-    pub(crate) fn new(stream: Stream) -> Corked {
+    pub(crate) fn new(stream: Stream, buffers: Arc<Buffers>) -> Corked {
         Corked(Arc::new(Mutex::new(Buffered {
             stream,
+            buffers,
             buffer: Vec::new(),
             written: 0,
             is_http1: None,
@@ -138,6 +157,7 @@ impl Corked {
         poll_fn(|context| {
             let polled = connection.as_mut().poll(context).map(Some);
             let mut buffered = self.lock();
+            buffered.buffers.note_turn(buffered.is_turn_over());
             buffered.turn_bytes = 0;
             let has_failed = matches!(buffered.poll_send(context), Poll::Ready(Err(_)));
             if has_failed && polled.is_pending() { Poll::Ready(None) } else { polled }
@@ -212,7 +232,7 @@ mod tests {
     #[tokio::test]
     async fn flushed_bytes_are_sent_together_when_the_writer_waits() {
         let (near, mut far) = duplex(100);
-        let corked = Corked::new(Box::new(near));
+        let corked = Corked::new(Box::new(near), Arc::default());
         let write = async {
             for reply in [b"one", b"two"] {
                 corked.clone().write_all(reply).await.expect("the pipe is open");
@@ -232,7 +252,7 @@ mod tests {
     #[tokio::test]
     async fn a_flush_of_http_1_is_not_deferred() {
         let (near, _far) = duplex(100);
-        let mut corked = Corked::new(Box::new(near));
+        let mut corked = Corked::new(Box::new(near), Arc::default());
         corked.write_all(b"HTTP/1.1 200 OK").await.expect("the pipe is open");
         corked.flush().await.expect("the pipe is open");
         assert!(corked.lock().buffer.is_empty());
@@ -242,7 +262,7 @@ mod tests {
     async fn a_slow_reader_gets_every_byte_before_the_end() {
         let (near, mut far) = duplex(999);
         let sent: Vec<u8> = (0..3 * BUFFER_BYTES + 7).map(|at| (at % 251) as u8).collect();
-        let corked = Corked::new(Box::new(near));
+        let corked = Corked::new(Box::new(near), Arc::default());
         let mut received = Vec::new();
         let write = async {
             corked.clone().write_all(&sent).await.expect("the pipe is open");

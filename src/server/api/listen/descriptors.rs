@@ -53,6 +53,11 @@ impl Limits {
         Limits { clients: permits(), metrics: permits(), open_files, unreserved, metrics_max: reserved / 4 }
     }
 
+    /// The number of open client connections.
+    pub(super) fn open_clients(&self) -> u64 {
+        CONNECTIONS_MAX - self.clients.available_permits() as u64
+    }
+
     /// Waits until no connection is open.
     pub(super) async fn all_closed(&self) {
         for permits in [&self.clients, &self.metrics] {

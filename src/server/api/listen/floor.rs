@@ -6,6 +6,7 @@
 use std::future::pending;
 use std::io;
 use std::num::NonZeroU16;
+use std::sync::Arc;
 
 use http::{Request, Response};
 use http_body_util::{BodyExt, Limited};
@@ -15,11 +16,11 @@ use tonic::Status;
 use tonic::body::Body;
 
 use super::cork::Corked;
+use super::http2::{self, Admission};
 use super::sockets::Listener;
 use super::workers::Workers;
-use super::{Answer, http2};
 use crate::server::api::errors;
-use crate::server::api::grpc::inbound::{Inbound, WindowUse};
+use crate::server::api::grpc::inbound::Inbound;
 use crate::server::api::grpc::reply::PREFIX_BYTES;
 use crate::server::api::grpc::{self, sender};
 use crate::server::api::limits::{REQUEST_BYTES_MAX, RequestLimits};
@@ -36,20 +37,16 @@ pub(crate) async fn serve(
     loop {
         let (socket, _) = listener.accept().await?;
         workers.spawn(Box::pin(async move {
-            let Ok(stream) = socket.register().map(Corked::new) else { return };
-            let answer = |request| -> Answer {
-                Box::pin(
-                    async move { Ok(range(request, value_bytes).await.unwrap_or_else(Status::into_http)) },
-                )
+            let Ok((stream, _)) = socket.register() else { return };
+            let buffers = Arc::default();
+            let stream = Corked::new(stream, Arc::clone(&buffers));
+            let answer = |request| {
+                let answer =
+                    async move { Ok(range(request, value_bytes).await.unwrap_or_else(Status::into_http)) };
+                Admission::Taken(Box::pin(answer), None)
             };
             stream
-                .drive(http2::serve(
-                    &stream,
-                    RequestLimits::DEFAULT,
-                    &WindowUse::default(),
-                    answer,
-                    pending::<()>(),
-                ))
+                .drive(http2::serve(&stream, RequestLimits::DEFAULT, &buffers, answer, pending::<()>()))
                 .await;
         }));
     }

@@ -8,6 +8,7 @@ use std::error::Error;
 use std::future::{pending, poll_fn};
 use std::iter::successors;
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use h2::server::{Builder, SendResponse};
@@ -15,14 +16,16 @@ use h2::{Ping, PingPong, Reason, SendStream};
 use http::header::{CONTENT_LENGTH, DATE};
 use http::{HeaderValue, Method, Request, Response};
 use http_body_util::BodyExt;
-use hyper::body::{Body as _, Bytes};
+use hyper::body::{Body as _, Buf, Bytes};
 use tokio::time::{sleep, sleep_until, timeout};
 use tonic::body::Body;
 
 use super::authority::Legal;
 use super::cork::Corked;
 use super::{Answer, BEGINNING_TIMEOUT, HEADER_BYTES_MAX};
-use crate::server::api::grpc::inbound::{CONNECTION_WINDOW_BYTES, Collector, Inbound, WindowUse};
+use crate::server::api::grpc::budget::Place;
+use crate::server::api::grpc::buffers::{Buffers, Unsent};
+use crate::server::api::grpc::inbound::{CONNECTION_WINDOW_BYTES, Collector, Inbound};
 use crate::server::api::limits::RequestLimits;
 use crate::server::api::observe::Closure;
 
@@ -41,13 +44,21 @@ const EARLY_CANCELLATIONS_MAX: usize = 10_000;
 /// client reads nothing. The limit is high, because a proxy sends the calls of all its clients on one connection.
 const INVALID_CALLS_MAX: usize = 10_000;
 
+/// What becomes of a new call.
+pub(super) enum Admission {
+    /// It keeps its place until its response begins.
+    Taken(Answer, Option<Place>),
+    /// It gets this response at once. A task for each refusal would let a burst of calls take any amount of memory.
+    Refused(Response<()>),
+}
+
 /// Serves calls until the connection ends. After `stop`, the client is told to use another member, and calls in progress
 /// are answered.
 pub(super) async fn serve(
     stream: &Corked,
     limits: RequestLimits,
-    window: &WindowUse,
-    answer: impl Fn(Request<Inbound>) -> Answer,
+    buffers: &Arc<Buffers>,
+    answer: impl Fn(Request<Inbound>) -> Admission,
     stop: impl Future,
 ) -> Result<(), Closure> {
     let handshake = Builder::new()
@@ -72,12 +83,19 @@ pub(super) async fn serve(
         tokio::select! {
             biased;
             accepted = connection.accept() => match accepted {
-                Some(Ok((request, responder))) => {
+                Some(Ok((request, mut responder))) => {
                     let is_head = request.method() == Method::HEAD;
                     let (head, body) = request.into_parts();
-                    let (body, collector) = Inbound::new(body, window.clone());
-                    let response = answer(Request::from_parts(head, body));
-                    tokio::spawn(run_call(collector, response, responder, is_head));
+                    let (body, collector) = Inbound::new(body, buffers.window.clone());
+                    buffers.note_call();
+                    match answer(Request::from_parts(head, body)) {
+                        Admission::Taken(answer, place) => {
+                            let call = Call { responder, is_head, place, buffers: Arc::clone(buffers) };
+                            tokio::spawn(run_call(collector, answer, call));
+                        }
+                        // An error means that the client has cancelled the call.
+                        Admission::Refused(response) => drop(responder.send_response(response, true)),
+                    }
                 }
                 Some(Err(error)) => return closure(&error),
                 None => return Ok(()),
@@ -127,9 +145,17 @@ async fn await_silence(stream: &Corked, duration: Duration) {
     }
 }
 
+/// What the task of a call needs for its response.
+struct Call {
+    responder: SendResponse<Unsent>,
+    is_head: bool,
+    place: Option<Place>,
+    buffers: Arc<Buffers>,
+}
+
 /// Collects the request of a call while it builds and sends the response.
-async fn run_call(collector: Collector, response: Answer, responder: SendResponse<Bytes>, is_head: bool) {
-    let mut responding = pin!(respond(response, responder, is_head));
+async fn run_call(collector: Collector, response: Answer, call: Call) {
+    let mut responding = pin!(respond(response, call));
     // An error means that the client has cancelled the call or disconnected.
     _ = poll_fn(|context| {
         collector.collect(context);
@@ -139,16 +165,14 @@ async fn run_call(collector: Collector, response: Answer, responder: SendRespons
 }
 
 /// Drops the future or the body of the response as soon as the client cancels the call.
-async fn respond(
-    response: Answer,
-    mut responder: SendResponse<Bytes>,
-    is_head: bool,
-) -> Result<(), h2::Error> {
+async fn respond(response: Answer, call: Call) -> Result<(), h2::Error> {
+    let Call { mut responder, is_head, place, buffers } = call;
     let Ok(response) = tokio::select! {
         biased;
         response = response => response,
         reset = poll_fn(|context| responder.poll_reset(context)) => return Err(reset?.into()),
     };
+    drop(place);
     let (mut head, body) = response.into_parts();
     // `dkv doctor` compares clocks by this header.
     head.headers.insert(DATE, date());
@@ -158,18 +182,22 @@ async fn respond(
     }
     let is_complete = is_head || !has_body;
     let stream = responder.send_response(Response::from_parts(head, ()), is_complete)?;
-    if is_complete { Ok(()) } else { send_body(body, stream).await }
+    if is_complete { Ok(()) } else { send_body(body, stream, &buffers).await }
 }
 
 /// Takes a frame from the body only when the previous one is on its way, so a client that reads nothing stops the body.
-async fn send_body(mut body: Body, mut stream: SendStream<Bytes>) -> Result<(), h2::Error> {
+async fn send_body(
+    mut body: Body,
+    mut stream: SendStream<Unsent>,
+    buffers: &Arc<Buffers>,
+) -> Result<(), h2::Error> {
     loop {
         let frame = tokio::select! {
             biased;
             frame = body.frame() => frame,
             reset = poll_fn(|context| stream.poll_reset(context)) => return Err(reset?.into()),
         };
-        let Some(frame) = frame else { return stream.send_data(Bytes::new(), true) };
+        let Some(frame) = frame else { return stream.send_data(Unsent::new(Bytes::new(), buffers), true) };
         let frame = match frame {
             Ok(frame) => frame,
             Err(error) => {
@@ -178,10 +206,10 @@ async fn send_body(mut body: Body, mut stream: SendStream<Bytes>) -> Result<(), 
             }
         };
         let data = match frame.into_data() {
-            Ok(data) => data,
+            Ok(data) => Unsent::new(data, buffers),
             Err(trailers) => return stream.send_trailers(trailers.into_trailers().unwrap_or_default()),
         };
-        if !data.is_empty() {
+        if data.has_remaining() {
             await_window(&mut stream).await?;
         }
         let is_last = body.is_end_stream();
@@ -200,7 +228,7 @@ fn reset_reason(error: &(dyn Error + 'static)) -> Reason {
 }
 
 /// Waits until the stream may send a byte. To claim more would keep the connection's window from other calls.
-async fn await_window(stream: &mut SendStream<Bytes>) -> Result<(), h2::Error> {
+async fn await_window(stream: &mut SendStream<Unsent>) -> Result<(), h2::Error> {
     stream.reserve_capacity(1);
     while stream.capacity() == 0 {
         poll_fn(|context| stream.poll_capacity(context)).await.ok_or(Reason::CANCEL)??;

@@ -30,6 +30,7 @@ use http::{Request, Response, Version};
 use tonic::body::Body;
 
 use self::descriptors::Limits;
+use super::backstop;
 use super::grpc::{RequestBody, is_grpc};
 use super::options::Options;
 use super::router::Router;
@@ -73,6 +74,11 @@ impl Api {
         let web = Web::new(Arc::clone(&router), &options);
         let connections = Limits::of_process(options.worker_descriptors);
         Api { router, options, web, connections }
+    }
+
+    /// Starts the thread that keeps the member within its memory limit. It ends with the API.
+    pub(crate) fn start_backstop(&self) -> std::io::Result<()> {
+        backstop::start(&self.router)
     }
 
     /// Takes the scheduled backups, if the member has any.

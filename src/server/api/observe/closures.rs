@@ -15,10 +15,11 @@ pub(crate) enum Closure {
     LargeHeaders,
     Http2Limit,
     Malformed,
+    Memory,
 }
 
 impl Closure {
-    const ALL: [Closure; 7] = [
+    const ALL: [Closure; 8] = [
         Closure::ConnectionLimit,
         Closure::NoRequest,
         Closure::Idle,
@@ -26,6 +27,7 @@ impl Closure {
         Closure::LargeHeaders,
         Closure::Http2Limit,
         Closure::Malformed,
+        Closure::Memory,
     ];
 
     /// The value of the metric's label.
@@ -38,6 +40,7 @@ impl Closure {
             Closure::LargeHeaders => "large_headers",
             Closure::Http2Limit => "http2_limit",
             Closure::Malformed => "malformed",
+            Closure::Memory => "memory",
         }
     }
 
@@ -57,6 +60,10 @@ impl Closure {
             }
             Closure::Malformed => {
                 "The client sent invalid HTTP. Check that it uses TLS only if the port does, and no PROXY protocol"
+            }
+            Closure::Memory => {
+                "The member needs the memory that waits for this client, or that its streams take. Look for a client \
+                 that does not read, or give the member more memory"
             }
         }
     }

@@ -21,6 +21,8 @@ pub(crate) struct Subject {
     pub(super) detail: String,
     /// Whether a transaction has a write, or a call for alarms changes one.
     pub(crate) writes: bool,
+    /// Whether a transaction has a put.
+    pub(crate) puts: bool,
     /// Whether the request also reads what is not listed here, or reads an earlier revision.
     pub(super) reads_more: bool,
 }
@@ -48,6 +50,7 @@ impl Subject {
         unlisted: 0,
         detail: String::new(),
         writes: false,
+        puts: false,
         reads_more: false,
     };
 
@@ -65,8 +68,13 @@ impl Subject {
 
     /// The key of a request that is about no other, and about no earlier revision of it.
     pub(crate) fn only_key(&self) -> Option<&[u8]> {
+        self.only_listed_key().filter(|_| !self.reads_more)
+    }
+
+    /// The same, but a transaction that writes may read other keys.
+    pub(crate) fn only_listed_key(&self) -> Option<&[u8]> {
         let keys = self.first.as_ref()?;
-        let has_others = !self.others.is_empty() || self.unlisted > 0 || self.reads_more;
+        let has_others = !self.others.is_empty() || self.unlisted > 0;
         (keys.range_end.is_empty() && !has_others).then_some(&keys.key)
     }
 
@@ -87,6 +95,7 @@ impl Subject {
     /// Adds the writes of a transaction, or its reads.
     fn add_txn(&mut self, txn: &proto::TxnRequest, lists_all: bool) {
         for request in txn.success.iter().chain(&txn.failure).filter_map(|op| op.request.as_ref()) {
+            self.puts |= matches!(request, Request::Put(_));
             match (request, self.writes) {
                 (Request::Put(put), true) => self.add("put", &put.key, &[], lists_all),
                 (Request::DeleteRange(it), true) => self.add("delete", &it.key, &it.range_end, lists_all),

@@ -51,7 +51,11 @@ impl<'a> Delivery<'a> {
         loop {
             let mut batch = self.next().await?;
             batch.denial.iter().for_each(|error| self.writer.trace.report_denial(&(*error).into()));
-            self.send(&mut batch).await?;
+            if batch.holds_view() {
+                Box::pin(self.send_from_view(&mut batch)).await?;
+            } else {
+                self.send(&mut batch).await?;
+            }
             credit += batch.cost;
             if credit >= CREDIT_STEP_BYTES {
                 subscription.add_credit(take(&mut credit));
@@ -83,6 +87,13 @@ impl<'a> Delivery<'a> {
                 (Err(status), _) => self.end = Some(status),
             }
         }
+    }
+
+    /// Sends a batch with deferred events, unless the member needs the memory that their view keeps.
+    async fn send_from_view(&mut self, batch: &mut Batch) -> Result<(), Status> {
+        let share = self.writer.share();
+        let mut read = share.long_read(share.latest(u64::MAX));
+        read.run(self.send(batch)).await
     }
 
     async fn send(&mut self, batch: &mut Batch) -> Result<(), Status> {

@@ -4,12 +4,13 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::RangeBounds;
 use std::path::Path;
+use std::sync::Arc;
 
 use clap::ArgAction::Set;
 use clap::builder::BoolishValueParser;
 
 use crate::server::node::disk::{Directory, Disk};
-use crate::server::node::quota::MemoryPlan;
+use crate::server::node::quota::{Memory, MemoryPlan};
 use crate::server::node::server::Extras;
 use crate::server::node::storage::layout::store_of;
 use crate::server::node::{EngineKind, EngineOptions};
@@ -29,8 +30,8 @@ pub(crate) struct EngineFlags {
     /// the default [default: 128MiB]
     #[arg(long, value_name = "SIZE", value_parser = cache_size)]
     cache_bytes: Option<u64>,
-    /// The memory that this member may use, such as 512MiB; at least 128MiB. All budgets follow from it [default: the
-    /// limit of the container, or the memory of the machine]
+    /// The memory that this member may use, such as 512MiB; at least 128MiB. All budgets follow from it. A lower
+    /// limit of the container applies instead [default: the limit of the container, or the memory of the machine]
     #[arg(long, value_name = "SIZE", value_parser = memory_size)]
     memory_limit: Option<u64>,
     /// Disk space for purged log entries, from which a follower catches up without copying the store; only on disk;
@@ -152,9 +153,11 @@ impl EngineFlags {
         if self.direct_io && engine != EngineKind::Redb {
             return Err(NoDirectIo(engine));
         }
-        extras.memory = self.memory_limit.map_or(extras.memory, MemoryPlan::new);
-        extras.engine.kept_flush_bytes = extras.memory.kept_flush_bytes();
-        let cache_bytes = self.cache_bytes.unwrap_or(extras.memory.cache_bytes());
+        extras.memory = Arc::new(Memory::new(self.memory_limit));
+        extras.has_default_cache = self.cache_bytes.is_none();
+        let plan = extras.memory.plan();
+        extras.engine.kept_flush_bytes = plan.kept_flush_bytes();
+        let cache_bytes = self.cache_bytes.unwrap_or(plan.cache_bytes());
         let extras = extras.archive_bytes(self.archive_bytes.unwrap_or(Extras::ARCHIVE_BYTES));
         Ok(extras.engine(engine).cache_bytes(cache_bytes).direct_io(self.direct_io))
     }

@@ -54,7 +54,7 @@ impl Conversion<'_> {
         let state = self.with_cluster(converted.view().for_new_cluster())?;
 
         // Such a member would run out of memory at each start.
-        if !extras.engine.is_on_disk() && state.size_bytes() > extras.memory.quota_bytes_max() {
+        if !extras.engine.is_on_disk() && state.size_bytes() > extras.memory.plan().quota_bytes_max() {
             return Err(FromEtcdError::TooLargeForMemory { size_mib: state.size_bytes().div_ceil(1 << 20) });
         }
         self.create_member(disk, &state)?;

@@ -11,6 +11,7 @@ mod membership;
 mod proposals;
 pub(super) mod published;
 pub(crate) mod removal;
+mod resizing;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -26,7 +27,7 @@ use super::metrics::Metrics;
 use super::metrics::activity::SLOW_READ;
 use super::metrics::integrity::Integrity;
 use super::metrics::slowness::Part;
-use super::quota::{MemoryPlan, Quota, QuotaUsage};
+use super::quota::{Memory, MemoryPlan, Quota, QuotaUsage};
 use super::runtime::wake_soon;
 #[doc(no_inline)]
 pub use super::status::RaftStatus;
@@ -42,7 +43,7 @@ use crate::core::geo;
 use crate::core::host::metadata::Metadata;
 pub(crate) use crate::core::host::oversized::OVERSIZED;
 pub(crate) use crate::core::host::renewals;
-use crate::core::host::{Input, Outcome, Reply, Request, Retention, Timeouts};
+use crate::core::host::{Input, Outcome, Reply, Request, Timeouts};
 use crate::core::kv::LeaseId;
 use crate::core::machine::{Level, Meta};
 use crate::core::raft::{NodeId, Refusal};
@@ -66,7 +67,7 @@ pub struct Client {
     pub(super) metrics: Arc<Metrics>,
 }
 
-/// The settings of a group that its clients need. Only the quota changes while it runs.
+/// The settings of a group that its clients need. Only the quota and the memory change while it runs.
 pub(super) struct Config {
     /// The metadata of the initial members, used until they have announced themselves.
     pub(super) initial_members: BTreeMap<NodeId, Metadata>,
@@ -75,7 +76,8 @@ pub(super) struct Config {
     pub(super) is_sharded: bool,
     pub(super) engine: Options,
     pub(super) quota: Arc<Quota>,
-    pub(super) memory: MemoryPlan,
+    pub(super) memory: Arc<Memory>,
+    pub(super) has_default_cache: bool,
 }
 
 /// Reaches the store on disk without the event loop.
@@ -258,7 +260,7 @@ impl Client {
     /// The quota for this member's keys and values, in bytes.
     #[must_use]
     pub fn quota_bytes(&self) -> u64 {
-        self.config.quota.limit_bytes.load(Ordering::Relaxed)
+        self.config.quota.current().own_bytes
     }
 
     /// The size at which this member refuses puts: its own quota, or that of a smaller member.
@@ -268,7 +270,17 @@ impl Client {
 
     /// How this member divides its memory.
     pub(crate) fn memory(&self) -> MemoryPlan {
-        self.config.memory
+        self.config.memory.plan()
+    }
+
+    /// The limit of this member's memory, and its usage.
+    pub(crate) fn memory_gauge(&self) -> &Arc<Memory> {
+        &self.config.memory
+    }
+
+    /// Whether history counts against the quota, because a member's memory limit has fallen.
+    pub(crate) fn holds_history(&self) -> bool {
+        self.config.quota.holds_history()
     }
 
     /// The disk and the links of this member that are slow now, each with the time of a slow operation.
@@ -280,12 +292,6 @@ impl Client {
             slow.insert(Part::Link(*peer), 3 * election + since.elapsed());
         }
         slow
-    }
-
-    /// Changes the quota and the limits on history. Returns false if the server is stopping or overloaded.
-    pub(super) fn set_quota(&self, limit_bytes: u64, retention: Retention) -> bool {
-        self.config.quota.limit_bytes.store(limit_bytes, Ordering::Relaxed);
-        self.notify(Input::Retention(retention))
     }
 
     /// Returns the detailed Raft status. Returns `None` if the server is stopping or overloaded.

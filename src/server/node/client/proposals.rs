@@ -107,6 +107,23 @@ impl Client {
         self.config.quota.current().decide(view.usage(), view.position().revision, || meta(view).compacted)
     }
 
+    /// Delays the delete of a range while the history of earlier deletes takes a store in memory well past its quota.
+    ///
+    /// A deleted key takes more memory than a live one, until the leader has compacted it. The delete is never refused.
+    pub(crate) async fn pace_delete(&self) {
+        let must_wait = || {
+            let quota = self.config.quota.current();
+            let usage = self.latest().usage();
+            let slack_bytes = quota.limit_bytes() / 8;
+            let is_over = usage.total_bytes().saturating_sub(slack_bytes) > quota.limit_bytes();
+            quota.compacts_history && is_over && usage.history_bytes > slack_bytes
+        };
+        let deadline = Instant::now() + self.config.timeouts.patience / 2;
+        while !self.config.engine.is_on_disk() && must_wait() && Instant::now() < deadline {
+            sleep(QUOTA_POLL).await;
+        }
+    }
+
     /// Waits for another verdict than to wait, for at most the request timeout.
     async fn await_verdict(&self) -> Verdict {
         // A sweep frees memory without applying an entry, so it would not wake `view_where`.

@@ -33,6 +33,7 @@ use crate::server::handoff::{Publisher, Receiver, Sender, Wakeups, block_on};
 use crate::server::node::error::ServerError;
 use crate::server::node::metrics::Metrics;
 use crate::server::node::metrics::activity::SLOW_APPLY;
+use crate::server::node::quota::Memory;
 use crate::server::node::storage::applied_hint::AppliedHint;
 use crate::server::node::storage::disk::{Disk, DiskFile};
 use crate::server::node::storage::engine::copy::Source;
@@ -47,6 +48,9 @@ const SWEEP_CHANGES: usize = 4096;
 /// On disk each change may cost a read. A step there takes this many at a time, until its time is up.
 const SWEEP_CHANGES_ON_DISK: usize = 16;
 const SWEEP_TIME_ON_DISK: Duration = Duration::from_millis(10);
+
+/// The memory of a changed key beside its bytes: its row, and those of its history.
+const CHANGE_BYTES: u64 = 550;
 
 /// Why the thread ends.
 pub(super) enum End {
@@ -95,6 +99,9 @@ pub(super) struct Applier<D: Disk, F> {
     /// For the metrics: when the batch began, unless it has loaded a snapshot.
     pub(super) begun: Option<Instant>,
     pub(super) conversion: Conversion,
+    pub(super) memory: Arc<Memory>,
+    /// The memory of the latest view.
+    pub(super) published_bytes: u64,
     pub(super) source: Arc<Source>,
     /// The state that `source` serves, if the engine is in memory.
     pub(super) image: Option<Arc<Image<SharedEngine>>>,
@@ -122,6 +129,7 @@ impl<D: Disk, F: DiskFile> Applier<D, F> {
 
             let _busy = pulse.busy();
             self.begun = Some(Instant::now());
+            apply.set_flush_bytes(self.stores.flush_bytes());
             for base in bases.drain(..) {
                 apply.flushed(base);
             }
@@ -200,6 +208,14 @@ impl<D: Disk, F: DiskFile> Applier<D, F> {
         self.conversion.follow(apply.machine().engine(), &self.stores);
         // `count_batch` has added these counts to the metrics.
         apply.engine_mut().changed = Default::default();
+    }
+
+    /// Counts what the earlier views now keep for themselves, at most. Returns the member's total.
+    fn count_turnover(&mut self, engine: &SharedEngine) -> u64 {
+        let changed = &engine.changed;
+        let written_bytes = changed.put_bytes + CHANGE_BYTES * (changed.puts + changed.deletes);
+        let before_bytes = std::mem::replace(&mut self.published_bytes, engine.memory_bytes());
+        self.memory.add_turnover(written_bytes + before_bytes.saturating_sub(self.published_bytes))
     }
 
     /// Adds the changes and the duration of a batch to the metrics.
@@ -298,6 +314,8 @@ impl<D: Disk, F: DiskFile> Executor<SharedEngine> for Applier<D, F> {
 
         self.image = self.source.offer(&engine).map_err(|error| End::Failed(error.into()))?;
         self.metrics.activity.loads_ended.add(1);
+        // The new engine shares nothing with the views of the old one.
+        self.memory.add_turnover(std::mem::take(&mut self.published_bytes));
         self.begun = None;
         self.lease_count = engine.lease_count();
         Ok(engine)
@@ -311,7 +329,9 @@ impl<D: Disk, F: DiskFile> Executor<SharedEngine> for Applier<D, F> {
         if let Some(roster) = roster {
             self.publish_roster.publish(applied.index, roster.clone());
         }
-        self.publish_view.publish(applied.index, Arc::new(engine.view()));
+        let mut view = engine.view();
+        view.turnover_bytes = self.count_turnover(engine);
+        self.publish_view.publish(applied.index, Arc::new(view));
         engine.mark_published(&self.stores.reclaimer);
         let version = Summary::of(engine).expect("the Meta table is in memory").version;
         self.publish_account_version.send_if_modified(|known| std::mem::replace(known, version) != version);

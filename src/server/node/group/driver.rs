@@ -20,7 +20,6 @@ use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
@@ -427,8 +426,7 @@ impl<R: Rules> Driver<R> {
 
     /// Tells the clients the smallest quota of all members.
     fn publish_quota(&self) {
-        let smallest_bytes = self.host.capacity().map_or(u64::MAX, |capacity| capacity.quota_bytes);
-        self.channels.quota.smallest_bytes.store(smallest_bytes, Ordering::Relaxed);
+        self.channels.quota.set_smallest(self.host.capacity());
     }
 
     fn is_from_leader(&self, packet: &Packet) -> bool {

@@ -42,6 +42,7 @@ use super::client::{Client, Config, RaftStatus};
 use super::error::ServerError;
 use super::membership::admission::{self, Refusals};
 use super::process::Process;
+use super::quota::Quota;
 use super::recorder::{Recorder, now_us};
 use super::runtime::random;
 use super::settings::{Extras, Settings};
@@ -202,7 +203,7 @@ impl<D: Disk<File: Send> + Send + Sync + 'static, R: Rules> Restored<D, R> {
                 verdicts: Default::default(),
             }),
             store: Arc::new(workers.store),
-            config: Arc::new(client_config(settings, extras)),
+            config: Arc::new(client_config(settings, extras, &roster)),
             metrics: Arc::clone(&process.metrics),
         };
 
@@ -220,6 +221,8 @@ impl<D: Disk<File: Send> + Send + Sync + 'static, R: Rules> Restored<D, R> {
             fetches: workers.fetches_from_group,
             leader_position,
         };
+
+        let queue_bytes = extras.memory.plan().shared_among(extras.engine.groups).queue_bytes();
 
         // The event loop gets the other end of each channel.
         let channels = Channels {
@@ -239,7 +242,7 @@ impl<D: Disk<File: Send> + Send + Sync + 'static, R: Rules> Restored<D, R> {
             fetches_to_transport: workers.fetches_to_transport,
             running,
             to_admission: admission,
-            peers: Peers::new(queues_to_transport, extras.memory.queue_bytes()),
+            peers: Peers::new(queues_to_transport, queue_bytes),
             changes_to_transport,
             publish_status,
             publish_position,
@@ -274,15 +277,16 @@ fn start_recorder<R: Rules>(
 }
 
 /// The settings that the group's clients need.
-fn client_config(settings: &Settings, extras: &Extras) -> Config {
+fn client_config(settings: &Settings, extras: &Extras, roster: &Roster) -> Config {
     Config {
         initial_members: if settings.is_founder { settings.members.clone() } else { BTreeMap::new() },
         timeouts: settings.pace,
         max_level: extras.max_level,
         is_sharded: extras.is_sharded,
         engine: extras.engine,
-        quota: Arc::new(extras.quota(settings.quota_bytes)),
-        memory: extras.memory,
+        quota: Arc::new(Quota::new(extras.sizing(settings, roster))),
+        memory: Arc::clone(&extras.memory),
+        has_default_cache: extras.has_default_cache,
     }
 }
 

@@ -81,6 +81,8 @@ pub(crate) async fn log_quota<N>(client: &Client, log: &impl Fn(Level, &str)) ->
         if usage > logged || (usage == QuotaUsage::Low && logged != QuotaUsage::Low) {
             let (quota, remedy) = if quota_bytes < client.quota_bytes() {
                 ("the quota of a smaller member", "give that member a larger quota")
+            } else if client.holds_history() {
+                ("the quota of a memory limit that has fallen", "raise that limit again")
             } else {
                 ("--quota-backend-bytes", "raise the quota, which in memory follows --memory-limit")
             };

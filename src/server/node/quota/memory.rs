@@ -1,71 +1,116 @@
-//! How much memory this process may use, according to Linux's `/proc` and its control groups.
+//! The memory limit of a running member, and its latest measurement. All groups of the member share one [`Memory`].
 
-use std::fs;
-use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Mutex, OnceLock, PoisonError};
 
-/// The memory that this process may use, if the system tells.
-pub(super) fn process_limit_bytes() -> Option<u64> {
-    limit_bytes(&|path| fs::read_to_string(path).unwrap_or_default())
+use super::cgroup::Reading;
+use super::plan::MemoryPlan;
+use super::pressure::{Assessment, Estimate, Pressure};
+
+/// The memory that is assumed if the system does not tell. Its third is etcd's default quota.
+const UNKNOWN_BYTES: u64 = 6 << 30;
+
+/// Is set if the process is one member and nothing else. It makes the allocator return its free memory.
+static RETURN_FREED: OnceLock<fn()> = OnceLock::new();
+
+/// Declares that all memory of this process is that of one member.
+#[cfg(feature = "std")]
+pub(crate) fn claim_process(return_freed: fn()) {
+    RETURN_FREED.get_or_init(|| return_freed);
 }
 
-/// The least of the machine's memory and the limits of the process's cgroup and all its ancestors, in cgroup v1 or v2.
-/// `read` returns a file's content, or nothing if there is no such file.
-fn limit_bytes(read: &dyn Fn(&Path) -> String) -> Option<u64> {
-    let machine = read(Path::new("/proc/meminfo"));
-    let total = machine.lines().find_map(|line| line.strip_prefix("MemTotal:"));
-    let kibibytes = total.and_then(|total| total.split_whitespace().next()?.parse::<u64>().ok());
-    let groups = read(Path::new("/proc/self/cgroup"));
-    // Without a limit, v2 says "max" and v1 has a huge number.
-    let limits = groups.lines().flat_map(limit_files).filter_map(|file| read(&file).trim().parse().ok());
-    limits.chain(kibibytes.map(|kibibytes| kibibytes << 10)).min()
+#[derive(Debug)]
+pub(crate) struct Memory {
+    /// The limit that the settings name.
+    asked_bytes: Option<u64>,
+    limit_bytes: AtomicU64,
+    /// What release 0.1.3 would have taken as the limit at this start.
+    pub(super) earlier_limit_bytes: u64,
+    /// Whether the limit is the whole machine, for lack of any other.
+    pub(crate) is_machine: bool,
+    latest: Mutex<Assessment>,
+    /// Every call reads this, so it is apart from `latest`.
+    is_short: AtomicBool,
+    /// See [`Memory::add_turnover`].
+    turnover_bytes: AtomicU64,
+    /// A group holds this while it rewrites its store for a smaller cache, because it has two caches meanwhile.
+    pub(crate) rewrite: tokio::sync::Mutex<()>,
 }
 
-/// The files that limit the group in one line of `/proc/self/cgroup`. The last one is at the root of the mount, where a
-/// container sees its own group.
-fn limit_files(line: &str) -> Vec<PathBuf> {
-    let mut fields = line.splitn(3, ':').skip(1);
-    let (Some(controllers), Some(group)) = (fields.next(), fields.next()) else { return Vec::new() };
-    let (mount, file) = match controllers {
-        "" => ("/sys/fs/cgroup", "memory.max"),
-        _ if controllers.split(',').any(|name| name == "memory") => {
-            ("/sys/fs/cgroup/memory", "memory.limit_in_bytes")
+impl Default for Memory {
+    fn default() -> Memory {
+        Memory::new(None)
+    }
+}
+
+impl Memory {
+    /// The memory that this process may use, but no more than `asked_bytes`.
+    pub(crate) fn new(asked_bytes: Option<u64>) -> Memory {
+        let reading = Reading::now();
+        let limit_bytes = lowest(asked_bytes, &reading);
+        Memory {
+            asked_bytes,
+            limit_bytes: limit_bytes.into(),
+            earlier_limit_bytes: asked_bytes.or(reading.max_bytes()).unwrap_or(UNKNOWN_BYTES),
+            is_machine: reading.machine.is_some_and(|machine| machine.total_bytes == limit_bytes),
+            latest: Mutex::default(),
+            is_short: false.into(),
+            turnover_bytes: 0.into(),
+            rewrite: tokio::sync::Mutex::default(),
         }
-        _ => return Vec::new(),
-    };
-    let groups = Path::new(group.trim_start_matches('/')).ancestors();
-    groups.map(|group| Path::new(mount).join(group).join(file)).collect()
+    }
+
+    pub(crate) fn asked_bytes(&self) -> Option<u64> {
+        self.asked_bytes
+    }
+
+    /// The plan for the current limit.
+    pub(crate) fn plan(&self) -> MemoryPlan {
+        MemoryPlan::new(self.limit_bytes.load(Ordering::Relaxed))
+    }
+
+    /// Reads the limit and the usage again. This blocks on the kernel's files.
+    pub(crate) fn measure(&self, estimate: Estimate) -> Assessment {
+        let reading = Reading::now();
+        // Without a free descriptor no file can be read. That must not look like a change of the limit.
+        if !reading.is_complete {
+            return self.latest();
+        }
+        let limit_bytes = lowest(self.asked_bytes, &reading);
+        self.limit_bytes.store(limit_bytes, Ordering::Relaxed);
+        let assessment = Assessment::of(&reading, limit_bytes, estimate, RETURN_FREED.get().is_some());
+        *self.latest.lock().unwrap_or_else(PoisonError::into_inner) = assessment;
+        self.is_short.store(assessment.pressure == Pressure::Short, Ordering::Relaxed);
+        assessment
+    }
+
+    pub(crate) fn latest(&self) -> Assessment {
+        *self.latest.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether new work must be refused.
+    pub(crate) fn is_short(&self) -> bool {
+        self.is_short.load(Ordering::Relaxed)
+    }
+
+    /// Makes the allocator return what the member has freed, unless the allocator is that of an embedding program.
+    pub(crate) fn return_freed(&self) {
+        if let Some(return_freed) = RETURN_FREED.get() {
+            return_freed();
+        }
+    }
+
+    /// Counts bytes that the stores have replaced or removed, and returns the total. A view of a store keeps at most
+    /// the bytes that were counted after it was taken.
+    pub(crate) fn add_turnover(&self, bytes: u64) -> u64 {
+        self.turnover_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes
+    }
+
+    pub(crate) fn turnover_bytes(&self) -> u64 {
+        self.turnover_bytes.load(Ordering::Relaxed)
+    }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn limit(groups: &str, files: &[(&str, &str)]) -> Option<u64> {
-        let proc =
-            [("/proc/meminfo", "MemTotal:  24000 kB\nMemFree:  12 kB\n"), ("/proc/self/cgroup", groups)];
-        limit_bytes(&|path| {
-            let file = proc.iter().chain(files).find(|(name, _)| Path::new(name) == path);
-            file.map_or_else(String::new, |(_, content)| (*content).to_owned())
-        })
-    }
-
-    #[test]
-    fn the_tightest_limit_applies() {
-        let own = "/sys/fs/cgroup/pod/app/memory.max";
-        let parent = "/sys/fs/cgroup/pod/memory.max";
-        assert_eq!(limit("0::/pod/app\n", &[(own, "max\n")]), Some(24000 << 10));
-        assert_eq!(limit("0::/pod/app\n", &[(own, "1000\n"), (parent, "2000\n")]), Some(1000));
-        assert_eq!(limit("0::/pod/app\n", &[(own, "max\n"), (parent, "2000\n")]), Some(2000));
-        assert_eq!(limit("0::/\n", &[("/sys/fs/cgroup/memory.max", "3000\n")]), Some(3000));
-        assert_eq!(limit_bytes(&|_| String::new()), None);
-    }
-
-    #[test]
-    fn limits_of_cgroup_v1_apply() {
-        let groups = "5:cpu:/x\n4:memory:/docker/a\n0::/\n";
-        let root = "/sys/fs/cgroup/memory/memory.limit_in_bytes";
-        assert_eq!(limit(groups, &[(root, "9223372036854771712\n")]), Some(24000 << 10));
-        assert_eq!(limit(groups, &[(root, "4000\n")]), Some(4000));
-        assert_eq!(limit(groups, &[("/sys/fs/cgroup/memory/docker/memory.limit_in_bytes", "5\n")]), Some(5));
-    }
+fn lowest(asked_bytes: Option<u64>, reading: &Reading) -> u64 {
+    asked_bytes.into_iter().chain(reading.limit_bytes()).min().unwrap_or(UNKNOWN_BYTES)
 }

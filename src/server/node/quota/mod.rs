@@ -6,13 +6,32 @@
 //! Every member applies every entry, so each refuses its clients' puts at the smallest quota of all members. Only the
 //! member whose own quota is reached has the alarm. The log and the requests in flight have limits of their own, which
 //! the memory plan sets.
+//!
+//! | file | job |
+//! |---|---|
+//! | this one | the quota of a replica |
+//! | `cgroup` | reads the limits and the usage that Linux reports |
+//! | `memory` | the current limit of a member, and its latest measurement |
+//! | `plan` | divides a limit into budgets |
+//! | `sizing` | derives the limits of a replica from the plan |
+//! | `pressure` | decides how close the member is to its limit |
 
+mod cgroup;
 mod memory;
 mod plan;
+mod pressure;
+mod sizing;
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
+use std::sync::{PoisonError, RwLock};
 
+pub(crate) use self::memory::Memory;
+#[cfg(feature = "std")]
+pub(crate) use self::memory::claim_process;
 pub(crate) use self::plan::MemoryPlan;
+pub(crate) use self::pressure::{Assessment, Estimate, Pressure};
+pub(crate) use self::sizing::{QuotaRule, Sizing, history_plan_at_start};
+use crate::core::host::metadata::Capacity;
 use crate::core::machine::Tables;
 use crate::core::requests::quota;
 use crate::server::node::storage::engine::{Monitor, SharedEngine};
@@ -49,38 +68,75 @@ impl QuotaUsage {
 
 /// The quota of one replica.
 #[derive(Debug)]
-pub(crate) struct Quota {
-    /// In a sharded cluster this follows the number of the member's replicas.
-    pub(crate) limit_bytes: AtomicU64,
-    /// The smallest quota that a member advertises.
-    pub(crate) smallest_bytes: AtomicU64,
-    /// Whether the leader compacts the history by size.
-    pub(crate) compacts_history: bool,
+pub(crate) struct Quota(RwLock<Quotas>);
+
+#[derive(Clone, Copy, Debug)]
+struct Quotas {
+    own: Sizing,
+    /// The least limits that the members advertise.
+    smallest: Option<Capacity>,
+    /// What follows from the two. Every put reads it.
+    current: quota::Quota,
+}
+
+impl Quotas {
+    fn new(own: Sizing, smallest: Option<Capacity>) -> Quotas {
+        let own_bytes = own.quota_bytes();
+        // The quota of a smaller member is reached first, so that member decides whether history gives way.
+        let is_smallest = smallest.is_none_or(|smallest| own_bytes <= smallest.put_bytes());
+        let compacts_history = own.compacts_by_size && !(is_smallest && own.holds_history());
+        let alone = quota::Quota { own_bytes, smallest_bytes: u64::MAX, compacts_history };
+        Quotas { own, smallest, current: alone.within(smallest) }
+    }
 }
 
 impl Quota {
+    pub(crate) fn new(own: Sizing) -> Quota {
+        Quota(RwLock::new(Quotas::new(own, None)))
+    }
+
+    pub(crate) fn sizing(&self) -> Sizing {
+        self.0.read().unwrap_or_else(PoisonError::into_inner).own
+    }
+
+    /// Changes what the limits depend on, and returns the result.
+    pub(crate) fn resize(&self, change: impl FnOnce(&mut Sizing)) -> Sizing {
+        let mut quotas = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut own = quotas.own;
+        change(&mut own);
+        *quotas = Quotas::new(own, quotas.smallest);
+        own
+    }
+
+    pub(crate) fn set_smallest(&self, smallest: Option<Capacity>) {
+        let mut quotas = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        *quotas = Quotas::new(quotas.own, smallest);
+    }
+
+    pub(crate) fn current(&self) -> quota::Quota {
+        self.0.read().unwrap_or_else(PoisonError::into_inner).current
+    }
+
+    /// Whether history counts against the quota only because a member's memory limit has fallen.
+    pub(crate) fn holds_history(&self) -> bool {
+        let quotas = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        quotas.own.compacts_by_size && !quotas.current.compacts_history
+    }
+
     /// The bytes of a view that count against the limit.
     pub(crate) fn used_bytes(&self, view: &SharedEngine) -> u64 {
         self.current().used_bytes(view.usage())
     }
 
-    pub(crate) fn current(&self) -> quota::Quota {
-        quota::Quota {
-            own_bytes: self.limit_bytes.load(Ordering::Relaxed),
-            smallest_bytes: self.smallest_bytes.load(Ordering::Relaxed),
-            compacts_history: self.compacts_history,
-        }
-    }
-
     pub(crate) fn usage(&self, view: &SharedEngine) -> QuotaUsage {
-        QuotaUsage::of(self.used_bytes(view), self.limit_bytes.load(Ordering::Relaxed))
+        QuotaUsage::of(self.used_bytes(view), self.current().own_bytes)
     }
 }
 
 /// The default quota in bytes: a third of the memory that this process may use.
 #[must_use]
 pub fn default_bytes() -> u64 {
-    MemoryPlan::of_process().default_quota_bytes()
+    Memory::default().plan().default_quota_bytes()
 }
 
 /// etcd's `dbSize` and `dbSizeInUse`. Their difference is about what a defragmentation would free: nothing in memory.

@@ -2,20 +2,17 @@
 //!
 //! The store in memory and the log since its snapshot are parts of the whole limit. Every other budget is a part of what
 //! remains after a fixed overhead, up to a size beyond which more would not help. The budgets add up to more than the
-//! limit, because ordinary loads fill only a few at once. `tests/bench/slow` measures the result.
+//! limit, because ordinary loads fill only a few at once. A member that nears the limit all the same comes under
+//! [pressure](super::pressure). `tests/memory` measures the result.
 
 use std::fmt;
 
-use super::memory;
 use crate::core::host::Thresholds;
 use crate::core::machine::{EntryLimits, Sizes};
 use crate::core::replica::SnapshotPolicy;
 use crate::server::node::storage::engine::Options;
 
 const MIB: u64 = 1 << 20;
-
-/// The memory that is assumed if the system does not tell. Its third is etcd's default quota.
-const UNKNOWN_BYTES: u64 = 6 << 30;
 
 /// The memory that one entry takes for each key that it deletes, until the store has absorbed the entry.
 const REMOVED_KEY_BYTES: u64 = 1 << 10;
@@ -39,15 +36,11 @@ impl MemoryPlan {
     pub(crate) const LIMIT_BYTES_MIN: u64 = 128 * MIB;
 
     /// The plan in which every budget has its highest value.
+    #[cfg(test)]
     pub(crate) const AMPLE: MemoryPlan = MemoryPlan::new(1 << 40);
 
     pub(crate) const fn new(limit_bytes: u64) -> MemoryPlan {
         MemoryPlan { limit_bytes, divided_bytes: limit_bytes.saturating_sub(OVERHEAD_BYTES) }
-    }
-
-    /// The plan for the memory that this process may use.
-    pub(crate) fn of_process() -> MemoryPlan {
-        MemoryPlan::new(memory::process_limit_bytes().unwrap_or(UNKNOWN_BYTES))
     }
 
     /// The least limit that holds the copies of a few requests of this size.
@@ -126,6 +119,13 @@ impl MemoryPlan {
         EntryLimits::new(self.part(4 * REMOVED_KEY_BYTES, highest.removed_keys), loaded_bytes)
     }
 
+    /// The most leases in a cluster with these limits on one entry. Every member has a timer for each lease, on disk too.
+    ///
+    /// The limit on deletes is that of the smallest member, so this allows one lease for each KiB that it divides.
+    pub(crate) fn leases(entry: EntryLimits) -> u64 {
+        4 * entry.removed_keys
+    }
+
     /// The requests that clients have sent, until they are answered.
     pub(crate) fn request_bytes(self) -> usize {
         self.part(16, 256 * MIB) as usize
@@ -140,6 +140,39 @@ impl MemoryPlan {
     /// The connections of clients.
     pub(crate) fn connections(self) -> u64 {
         self.part(128 << 10, 20_000)
+    }
+
+    /// The size to which the receive buffer of a new connection is fixed, if so many are open. The kernel doubles it.
+    ///
+    /// Otherwise the kernel lets the buffer grow to several MiB, which fill whenever the member is slower than its clients.
+    /// The first connections keep that, because a distant client needs it for large requests.
+    pub(crate) fn receive_buffer_bytes(self, open: u64) -> Option<usize> {
+        let growing = self.buffered_bytes() / (8 * MIB);
+        match open {
+            _ if open < growing => None,
+            _ if open < 16 * growing => Some(64 << 10),
+            _ => Some(32 << 10),
+        }
+    }
+
+    /// The calls that wait for their request or for their result.
+    pub(crate) fn calls(self) -> usize {
+        self.part(16 << 10, u64::MAX) as usize
+    }
+
+    /// The bytes in the buffers of all connections and their sockets, which wait for a client or for a handler.
+    pub(crate) fn buffered_bytes(self) -> u64 {
+        self.part(2, u64::MAX)
+    }
+
+    /// The replaced keys and values that long reads keep. One read can keep a whole store.
+    pub(crate) fn kept_bytes(self) -> u64 {
+        self.default_quota_bytes()
+    }
+
+    /// What remains of each of those two budgets under pressure.
+    pub(crate) fn pressed_bytes(self) -> u64 {
+        self.limit_bytes.max(MemoryPlan::LIMIT_BYTES_MIN) / 32
     }
 
     /// The long-lived streams of all connections.

@@ -23,7 +23,7 @@ use crate::server::node::client::Client;
 use crate::server::node::error::ServerError;
 use crate::server::node::server::{Extras, Server, Settings};
 use crate::server::node::storage::bootstrap;
-use crate::server::node::storage::disk::{Directory, sync_parent};
+use crate::server::node::storage::disk::{Directory, free_bytes, sync_parent};
 use crate::server::node::storage::layout::GROUPS;
 use crate::server::node::storage::member_file::{Record, group_cluster};
 use crate::server::node::transport::requests;
@@ -142,11 +142,18 @@ impl Launcher {
         }
         // A data group that rose by itself could no longer move to a member with an older release.
         let mut extras = self.extras.clone().spare(false).max_level(machine::Level::HISTORY.number());
+        assert!(
+            extras.quota.is_some(),
+            "a replica divides the quota of its member, not that of its settings"
+        );
+        if extras.has_default_cache {
+            extras.engine.cache_bytes = extras.engine.cache_bytes.min(extras.memory.plan().cache_bytes());
+        }
         extras.engine = extras.engine.shared_among(share);
         extras.archive_bytes = extras.archive_bytes.div_ceil(share);
-        extras.memory = extras.memory.shared_among(share);
-        extras.engine.kept_flush_bytes = extras.memory.kept_flush_bytes();
-        extras.memory.limit_log(&mut settings.snapshots, extras.engine.is_on_disk());
+        let plan = extras.memory.plan().shared_among(share);
+        extras.engine.kept_flush_bytes = plan.kept_flush_bytes();
+        plan.limit_log(&mut settings.snapshots, extras.engine.is_on_disk());
         (settings, extras)
     }
 
@@ -159,12 +166,15 @@ impl Launcher {
         started.map_err(|error| error.downcast().unwrap_or_else(ServerError::Storage))
     }
 
-    /// Returns whether the replica has taken its new share. History is kept for a move only while its size is limited.
+    /// Returns whether the replica has taken its new share.
     pub(super) fn set_share(&self, client: &Client, share: Share) -> bool {
-        let quota_bytes = self.settings.quota_bytes / share.replicas;
-        let mut retention = self.extras.retention(quota_bytes, &self.settings.directory, share.replicas);
-        retention.keep.take_if(|_| share.keeps_history && retention.bytes.is_some());
-        client.set_quota(quota_bytes, retention)
+        let free_disk_bytes = || free_bytes(&self.settings.directory).unwrap_or(0);
+        let free_disk_bytes = self.extras.engine.is_on_disk().then(free_disk_bytes);
+        client.resize(|sizing| {
+            sizing.replicas = share.replicas;
+            sizing.keeps_history = share.keeps_history;
+            sizing.free_disk_bytes = free_disk_bytes;
+        })
     }
 }
 

@@ -340,7 +340,7 @@ impl Steward {
         let client = self.shards.replica(group)?;
         let Share { replicas, .. } = self.held.get(&group)?.share?;
         Some(Box::pin(async move {
-            let cache_bytes = launcher.extras.engine.shared_among(replicas).cache_bytes;
+            let cache_bytes = client.fitting_cache_bytes(launcher.extras.engine.cache_bytes);
             if client.resize_cache(cache_bytes).await.is_ok() {
                 return Some(Finished::CacheResized(group, replicas));
             }

@@ -146,6 +146,10 @@ pub struct Problems {
     pub oldest_revision: ::core::option::Option<u64>,
     #[prost(uint64, repeated, tag = "41")]
     pub backup_directories: ::prost::alloc::vec::Vec<u64>,
+    #[prost(uint64, optional, tag = "42")]
+    pub short_memory_bytes: ::core::option::Option<u64>,
+    #[prost(bool, tag = "43")]
+    pub holds_history: bool,
 }
 #[derive(serde::Serialize, Clone, PartialEq, ::prost::Message)]
 pub struct BackupStatus {

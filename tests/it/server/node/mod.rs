@@ -6,6 +6,7 @@ mod generated_etcd_files;
 mod levels;
 mod little_memory;
 mod membership;
+mod memory_pressure;
 mod oversized_entries;
 mod panics;
 mod regions;

@@ -26,6 +26,7 @@ use tonic::body::Body;
 
 pub(crate) use self::reader::Reader;
 pub(crate) use self::writer::Writer;
+use super::admission::is_urgent;
 use super::call::Call;
 use super::repeated::Bounded;
 use super::{Intake, RequestBody};
@@ -101,10 +102,13 @@ impl Streams {
     ) -> Response<Body> {
         let share = grpc::share(&request);
         let call = Call::begin(&self.intake.calls, &request, false);
-        let Some(slot) = share.stream() else {
-            grpc::drain(request.into_body()).await;
-            let error = call.retries.reword(errors::too_many());
-            return grpc::refused(call, error);
+        let slot = match share.stream(is_urgent(request.uri().path())) {
+            Ok(slot) => slot,
+            Err(error) => {
+                grpc::drain(request.into_body()).await;
+                let error = call.retries.reword(error);
+                return grpc::refused(call, error);
+            }
         };
         let requires_leader = leadership::requires_leader(request.headers());
         let (writer, ending, body) = writer::new(share, slot, Arc::clone(&call.trace));

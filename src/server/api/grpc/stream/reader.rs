@@ -39,7 +39,7 @@ struct Queued {
 pub(super) fn new<I>(intake: &Intake, share: Arc<Share>, trace: Arc<Trace>) -> (Feeder<'_>, Reader<I>) {
     let (sender, queue) = mpsc::unbounded_channel();
     let space = Arc::new(Semaphore::new(QUEUE_BYTES));
-    let window = share.window.clone();
+    let window = share.buffers.window.clone();
     (
         Feeder { intake, share, trace: Arc::clone(&trace), queue: sender, space, rest: Bytes::new() },
         Reader { queue, trace, window, held: None, message: PhantomData },

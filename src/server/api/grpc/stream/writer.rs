@@ -269,7 +269,7 @@ mod tests {
 
     fn stream() -> (Writer, Ending, Outbox) {
         let share = Share::of(&Arc::default());
-        let slot = share.stream().expect("it is the first");
+        let slot = share.stream(false).expect("it is the first");
         new(share, slot, Arc::default())
     }
 

@@ -14,6 +14,7 @@ mod certificates;
 mod groups;
 mod limits;
 mod links;
+mod memory;
 pub(crate) mod probes;
 mod requests;
 
@@ -201,6 +202,7 @@ impl Collector for MemberMetrics {
         certificates::export(out)?;
         links::export(out, &self.client)?;
         limits::export(out, &self.router.member)?;
+        memory::export(out, &self.router.intake.budget)?;
         self.shards.iter().try_for_each(|shards| sharding(out, shards, self.client.raft_status().id))?;
         self.grpc(out)?;
         self.probes.export(out)?;

@@ -41,6 +41,8 @@ pub struct SharedEngine {
     swept: Key,
     /// The apply thread takes these for the metrics.
     pub(crate) changed: ChangedKeys,
+    /// How many bytes the member's stores had replaced or removed when this view was published.
+    pub(crate) turnover_bytes: u64,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -66,7 +68,8 @@ impl SharedEngine {
     }
 
     pub(super) fn over(base: Option<(Base, FlushId)>, head: Head) -> SharedEngine {
-        SharedEngine { layers: Overlay::over(base), head, changed: ChangedKeys::default(), swept: "".into() }
+        let layers = Overlay::over(base);
+        SharedEngine { layers, head, changed: ChangedKeys::default(), swept: "".into(), turnover_bytes: 0 }
     }
 
     /// The estimated size of all keys, values, leases and history, in bytes. The quota applies to this number, which is
@@ -74,6 +77,15 @@ impl SharedEngine {
     #[must_use]
     pub fn size_bytes(&self) -> u64 {
         self.head.usage.total_bytes()
+    }
+
+    /// The memory that this view keeps once the engine has replaced all its content.
+    pub(crate) fn memory_bytes(&self) -> u64 {
+        if !self.is_on_disk() {
+            return self.size_bytes();
+        }
+        let frozen_bytes: u64 = self.layers.frozen().map(|layer| layer.size_bytes).sum();
+        self.layers.active().size_bytes + frozen_bytes
     }
 
     /// The number of live keys.

@@ -40,6 +40,12 @@ impl Stores {
         Ok(Stores { disk, options, monitor, reclaimer, log, is_read_only: false, last_number })
     }
 
+    /// The size of the changes at which a flush begins. It shrinks with the cache.
+    pub(crate) fn flush_bytes(&self) -> u64 {
+        let cache_bytes = self.monitor.cache_bytes.load(Ordering::Relaxed).min(self.options.cache_bytes);
+        Options { cache_bytes, ..self.options }.flush_bytes()
+    }
+
     pub(super) fn read_only(self) -> Stores {
         Stores { is_read_only: true, ..self }
     }
