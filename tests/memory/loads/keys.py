@@ -18,7 +18,7 @@ QUOTA_ERROR = "space exceeded"
 DELETE_ERROR = "delete smaller ranges"
 BATCH_BYTES = MIB // 2
 BATCH_KEYS = 128
-WATCHED_BATCH_KEYS = 12
+WATCHED_BATCH_KEYS = 4
 
 Item = TypeVar("Item")
 

@@ -15,12 +15,14 @@ from .keys import Keys, write
 
 # Nearly all connections that the member admits.
 CLIENTS = 960
-VALUE_BYTES = 2000
-# Linux lets a socket's unsent bytes grow to this size. For 160 readers, it is ten times the share of unsent bytes.
+VALUE_BYTES = 8000
+# Linux lets a socket's unsent bytes grow to this size.
 OWED_BYTES = 4 << 20
+READERS_MIN = shares.FACTOR * shares.UNSENT_BYTES // OWED_BYTES
 # More than a refusal takes.
 BEGUN_BYTES = 4096
 WAVES = 3
+CALLS_PER_CLIENT = 4
 
 
 def owed_keys(name: str) -> Keys:
@@ -97,12 +99,11 @@ async def without_window(trial: Trial, method: str, request: bytes) -> list[Call
     """The clients read their sockets, but allow no byte of any reply."""
     opened = await trial.connect(trial.clients(CLIENTS), window=0)
     is_complete = method != messages.WATCH
-    calls = []
-    async for connection in trial.in_turns(opened):
-        calls += [connection.start(method, framed(request), is_complete) for _ in range(4)]
+    turns = trial.in_turns(opened * CALLS_PER_CLIENT)
+    calls = [connection.start(method, framed(request), is_complete) async for connection in turns]
     await asyncio.gather(*(connection.flush() for connection in opened))
     await trial.hold()
-    trial.require(sum(not call.ended.is_set() for call in calls) >= len(opened), "a call for each client waits")
+    trial.require(sum(not call.ended.is_set() for call in calls) >= READERS_MIN, f"{READERS_MIN} calls wait at once")
     return calls
 
 
