@@ -226,3 +226,10 @@ impl Dkv {
         eventually(text, || self.log(name).contains(text));
     }
 }
+
+impl Guard {
+    /// The peak of its resident memory so far. It must be running.
+    pub(crate) fn peak_bytes(&self) -> u64 {
+        peak_bytes_of(self.id()).expect("the process runs")
+    }
+}

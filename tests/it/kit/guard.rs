@@ -4,7 +4,6 @@ use std::io::{self, BufRead, BufReader, Read};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::thread;
 
-use super::command::peak_bytes_of;
 use super::programs::kill;
 use super::wait::eventually;
 
@@ -31,11 +30,6 @@ impl Guard {
 
     pub(crate) fn id(&self) -> u32 {
         self.0.id()
-    }
-
-    /// The peak of its resident memory so far. It must be running.
-    pub(crate) fn peak_bytes(&self) -> u64 {
-        peak_bytes_of(self.id()).expect("the process runs")
     }
 
     /// The exit status, if the process has ended.

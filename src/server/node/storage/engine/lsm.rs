@@ -303,7 +303,7 @@ impl Rank {
 fn shared_length(one: &[u8], other: &[u8]) -> usize {
     // Whole chunks compare much faster than single bytes.
     const CHUNK_BYTES: usize = 64;
-    let chunks = iter::zip(one.chunks_exact(CHUNK_BYTES), other.chunks_exact(CHUNK_BYTES));
+    let chunks = iter::zip(one.as_chunks::<CHUNK_BYTES>().0, other.as_chunks::<CHUNK_BYTES>().0);
     let start = chunks.take_while(|(a, b)| a == b).count() * CHUNK_BYTES;
     start + iter::zip(&one[start..], &other[start..]).take_while(|(a, b)| a == b).count()
 }
