@@ -58,6 +58,13 @@ groups:
         annotations:
           summary: Puts will soon be refused. Delete keys, compact, or raise --quota-backend-bytes.
 
+      - alert: DkvLowMemory
+        expr: max_over_time(dkv_memory_pressure{job=~".*dkv.*"}[2m]) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: The member is near its memory limit, and ends readers or refuses work. Give it more memory.
+
       - alert: DkvSlowDisk
         expr: histogram_quantile(0.99, rate(etcd_disk_wal_fsync_duration_seconds_bucket{job=~".*dkv.*"}[5m])) > 0.1
         for: 10m
@@ -128,7 +135,7 @@ groups:
           summary: The member will soon refuse connections. Raise its open-file limit.
 
       - alert: DkvConnectionsClosed
-        expr: rate(dkv_client_connections_closed_total{job=~".*dkv.*",reason=~"connection_limit|http2_limit"}[5m]) > 0
+        expr: rate(dkv_client_connections_closed_total{job=~".*dkv.*",reason=~"connection_limit|http2_limit|memory"}[5m]) > 0
         for: 10m
         labels: { severity: warning }
         annotations:

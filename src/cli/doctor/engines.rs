@@ -31,6 +31,8 @@ pub(crate) struct MemberEngine {
     /// What the member uses, if it is short of memory.
     #[serde(skip)]
     short_memory_bytes: Option<u64>,
+    #[serde(skip)]
+    reached_leases_max: Option<u64>,
     /// Whether history counts against the quota, because a memory limit has fallen.
     #[serde(skip)]
     holds_history: bool,
@@ -63,6 +65,7 @@ impl MemberEngine {
             memory_limit_bytes: problems.memory_limit_bytes,
             memory_plan: problems.memory_plan.clone(),
             short_memory_bytes: problems.short_memory_bytes,
+            reached_leases_max: problems.reached_leases_max,
             holds_history: problems.holds_history,
             is_full: problems.is_store_full,
             fills_smallest: problems
@@ -82,15 +85,25 @@ impl MemberEngine {
         Some(format!("member {}: memory plan: {}", self.label, self.memory_plan.as_ref()?))
     }
 
+    /// The finding if the cluster has as many leases as it may.
+    pub(super) fn check_leases(&self, place: &str) -> Option<Finding> {
+        let reason =
+            format!("the member rejects new leases: their limit of {} is reached", self.reached_leases_max?);
+        let remedy =
+            "Look for a client that leaks leases, and revoke them. Or give the smallest member more memory";
+        Some(Finding::new(place, Problem::LowMemory, reason, remedy))
+    }
+
     /// The finding if the member is short of memory.
     pub(super) fn check_memory(&self, place: &str) -> Option<Finding> {
         let reason = format!(
-            "the member rejects puts and other new work: it uses {} MiB, and little of its limit of {} MiB is free",
+            "the member rejects puts and other new work: it uses {} MiB, and with any other processes in its \
+             container it nears the limit of {} MiB",
             self.short_memory_bytes? >> 20,
             self.memory_limit_bytes? >> 20
         );
         let remedy = "Raise the memory limit, or move other processes out of the member's container. With the memory \
-            engine, you can also delete keys and run `dkv compact REVISION`";
+            engine, you can also delete keys and compact the history";
         Some(Finding::new(place, Problem::LowMemory, reason, remedy))
     }
 
@@ -100,7 +113,8 @@ impl MemberEngine {
         if self.holds_history {
             finding.remedy =
                 "The memory limit of a member has fallen, and dkv compacts no history for that. Raise the \
-                limit again. Or run `dkv compact REVISION`, and delete keys if that is not enough"
+                limit again. Or run `dkv compact REVISION`, and delete keys if that is not enough. If the lower limit \
+                is to stay, set --quota-backend-bytes to a third of it, and the history will give way"
                     .to_owned();
         }
         Some(finding)

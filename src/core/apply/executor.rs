@@ -28,6 +28,12 @@ pub trait Executor<E: Flushable> {
         Ok(())
     }
 
+    /// Whether the batch must end after the entry that was just applied. Until then, the published view keeps all that
+    /// the batch replaces.
+    fn ends_batch(&mut self, _: &E) -> bool {
+        false
+    }
+
     /// Calls `sweep` with a number of changes to remove, for as long as entries may wait. Returns the last result. The
     /// default removes so few that members are often in the middle of a sweep.
     fn pace_sweep(

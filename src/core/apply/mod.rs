@@ -56,7 +56,8 @@ const CONVERSION_STEPS: u64 = 4;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Wait {
-    /// Too many changes have collected in memory.
+    /// Too many changes have collected in memory. If the executor has [ended the batch](Executor::ends_batch), it need
+    /// not wait for a flush.
     Backlog,
     /// A snapshot is about to replace the engine.
     Load,
@@ -101,17 +102,17 @@ pub fn replay<E: Flushable, R: Rules, Error: From<ApplyError>>(
     machine: &mut StateMachine<E, R>,
     log: &Durable<Bytes>,
     committed: EntryId,
-    mut after_each: impl FnMut(&mut E) -> Result<(), Error>,
+    mut after_each: impl FnMut(&mut StateMachine<E, R>) -> Result<(), Error>,
 ) -> Result<Roster, Error> {
     let stored = machine.applied();
     for entry in log.committed_up_to(committed).filter(|entry| entry.id.index > stored.index) {
         let mut replaced = None;
         while let Some(keys) = keys_to_convert(machine, entry, &mut replaced).map_err(ApplyError::Engine)? {
             convert_keys(machine.engine_mut(), keys).map_err(ApplyError::Engine)?;
-            after_each(machine.engine_mut())?;
+            after_each(machine)?;
         }
         machine.apply(entry)?;
-        after_each(machine.engine_mut())?;
+        after_each(machine)?;
     }
     let configuration = log.configuration_after(machine.applied()).clone();
     Ok(Roster { configuration, members: machine.engine().members().clone() })
@@ -119,6 +120,7 @@ pub fn replay<E: Flushable, R: Rules, Error: From<ApplyError>>(
 
 impl<E: Flushable, R: Rules> ApplyLoop<E, R> {
     /// Changes the size of the changes at which a flush begins.
+    #[cfg(feature = "server")]
     pub(crate) fn set_flush_bytes(&mut self, flush_bytes: u64) {
         self.flush_bytes = flush_bytes;
     }
@@ -161,6 +163,12 @@ impl<E: Flushable, R: Rules> ApplyLoop<E, R> {
     /// The engine, for work that changes none of its content.
     pub fn engine_mut(&mut self) -> &mut E {
         self.machine.engine_mut()
+    }
+
+    /// The state machine, for work that changes nothing that a read can see.
+    #[cfg(feature = "server")]
+    pub(crate) fn machine_mut(&mut self) -> &mut StateMachine<E, R> {
+        &mut self.machine
     }
 
     /// The members, as far as their changes are applied.
@@ -252,7 +260,7 @@ impl<E: Flushable, R: Rules> ApplyLoop<E, R> {
             }
 
             // One item may hold many entries, so the backlog is checked after each.
-            if !self.make_room(executor)? {
+            if !self.make_room(executor)? || executor.ends_batch(self.machine.engine()) {
                 return Ok(Some(Wait::Backlog));
             }
         }

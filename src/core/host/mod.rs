@@ -119,7 +119,8 @@ use core::time::Duration;
 use self::announcements::{Announcements, may_advance_commit};
 use self::backlog::Backlog;
 #[cfg(feature = "server")]
-pub(crate) use self::capacity::{HISTORY_SHARE, MemoryBounds};
+pub(crate) use self::capacity::HISTORY_SHARE;
+pub(crate) use self::capacity::MemoryBounds;
 use self::catch_up::CatchUp;
 use self::chores::Chores;
 use self::compaction::Compaction;

@@ -143,10 +143,13 @@ impl Backstop {
         }
         budget.follow(plan);
 
-        for at in surplus_connections(&loads, plan, assessment.pressure) {
+        let surplus = surplus_connections(&loads, plan, assessment.pressure);
+        let is_shedding = assessment.pressure > Pressure::None && !surplus.is_empty();
+        budget.crowd.is_shedding.store(is_shedding, Ordering::Relaxed);
+        for at in surplus {
             shares[at].buffers.evict();
         }
-        self.end_reads(budget, kept_bytes_max(plan, assessment));
+        self.end_reads(budget, kept_bytes_max(plan, assessment), assessment.pressure);
         if assessment.pressure > Pressure::None && self.returned.is_due(RETURN_INTERVAL) {
             budget.memory.return_freed();
         }
@@ -162,6 +165,7 @@ impl Backstop {
             let view = client.latest();
             store_bytes += view.memory_bytes();
             if view.is_on_disk() {
+                cache_bytes += client.engine_monitor().resident_bytes.load(Ordering::Relaxed);
                 cache_bytes +=
                     client.engine_monitor().cache_bytes.load(Ordering::Relaxed).min(view.size_bytes());
             }
@@ -172,8 +176,10 @@ impl Backstop {
         Estimate { counted_bytes: store_bytes + cache_bytes + client_bytes, connections: loads.len() as u64 }
     }
 
-    fn end_reads(&mut self, budget: &Budget, bytes_max: u64) {
-        let (kept_bytes, ended) = budget.long_reads.limit(budget.memory.turnover_bytes(), bytes_max);
+    fn end_reads(&mut self, budget: &Budget, bytes_max: u64, pressure: Pressure) {
+        let ends_urgent = pressure == Pressure::Short;
+        let (kept_bytes, ended) =
+            budget.long_reads.limit(budget.memory.turnover_bytes(), bytes_max, ends_urgent);
         self.kept_bytes = kept_bytes;
         budget.ended_reads.add(ended as u64);
         if ended > 0 && self.ended_reads.is_due(LOG_INTERVAL) {

@@ -153,8 +153,9 @@ impl Extras {
     pub(super) fn sizing(&self, settings: &Settings, roster: &Roster) -> Sizing {
         let own_metadata = roster.members.get(settings.identity.member).map(|bytes| &bytes[..]);
         let free_disk_bytes = || free_bytes(&settings.directory).unwrap_or(0);
+        let quota = self.quota.unwrap_or(QuotaRule::Fixed(settings.quota_bytes));
         Sizing {
-            quota: self.quota.unwrap_or(QuotaRule::Fixed(settings.quota_bytes)),
+            quota,
             compacts_by_size: self.compacts_by_size,
             keep: self.keep,
             free_disk_bytes: self.engine.is_on_disk().then(free_disk_bytes),
@@ -163,7 +164,7 @@ impl Extras {
             replicas: self.engine.groups,
             keeps_history: false,
             plan: self.memory.plan(),
-            history_plan: history_plan_at_start(&self.memory, own_metadata),
+            history_plan: history_plan_at_start(&self.memory, quota, own_metadata, settings.is_founder),
         }
     }
 }

@@ -67,6 +67,7 @@ pub(super) fn diagnose(answers: &Answers, reached: &BTreeMap<u64, u64>) -> (Vec<
     for (address, answer) in &answered {
         findings.extend(answer.engine().check_quota(address));
         findings.extend(answer.engine().check_memory(address));
+        findings.extend(answer.engine().check_leases(address));
         findings.extend(slowness::examine(address, &answer.problems, &answer.members));
         findings.extend(reported_problems(address, &answer.problems));
         findings.extend(clock_skew(address, answer));

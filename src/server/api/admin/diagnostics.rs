@@ -49,6 +49,7 @@ pub(crate) fn problems(Member { client, links, .. }: &Member, backend: &Backend)
         memory_limit_bytes: Some(client.memory().limit_bytes()),
         memory_plan: Some(client.memory().to_string()),
         short_memory_bytes: (memory.pressure == Pressure::Short).then_some(memory.used_bytes),
+        reached_leases_max: client.reached_leases_max(),
         holds_history: client.holds_history(),
         smallest_quota_bytes: Some(client.cluster_quota_bytes())
             .filter(|bytes| *bytes < client.quota_bytes()),

@@ -92,7 +92,7 @@ pub(crate) fn read_ended() -> Status {
 /// The cluster has as many leases as its smallest member can hold.
 pub(crate) fn too_many_leases(leases_max: u64) -> Status {
     Status::resource_exhausted(format!(
-        "the cluster has {leases_max} leases, which is the limit for the memory of its smallest member: revoke leases, \
+        "the cluster has reached its limit of {leases_max} leases, which follows from its smallest member: revoke leases, \
          or give the members more memory"
     ))
 }

@@ -5,13 +5,11 @@
 
 use super::budget::Share;
 use crate::server::api::observe::Request;
+use crate::server::node::client::COMPACTION_KEY;
 use crate::server::proto::method::{election, kv, lease, lock, watch};
 
 /// A member that is short of memory takes a range only while it has fewer long reads than this.
 const SHORT_LONG_READS: usize = 4;
-
-/// Kubernetes' API server puts this key before each compaction.
-const COMPACTION_KEY: &[u8] = b"compact_rev_key";
 
 /// Whether the method at this path is urgent. Applications make all other calls, in any number.
 pub(crate) fn is_urgent(path: &str) -> bool {

@@ -27,7 +27,7 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use super::Remote;
-use super::buffers::Buffers;
+use super::buffers::{Buffers, Crowd};
 use super::long_reads::{Kept, LongRead, LongReads};
 use crate::server::api::errors;
 use crate::server::api::limits::{CONNECTION_STREAMS, MemoryLimits, RequestLimits};
@@ -106,8 +106,10 @@ pub(crate) struct Budget {
     turns: Arc<Semaphore>,
     reads: Arc<Semaphore>,
     calls: AtomicUsize,
-    /// See [`Buffers::is_crowded`]. A call sets this, and only [`Budget::follow`] clears it.
-    is_crowded: Arc<AtomicBool>,
+    /// A call can make the member crowded, and only [`Budget::follow`] ends that.
+    pub(crate) crowd: Arc<Crowd>,
+    /// Whether a call has found the member crowded since then.
+    was_crowded: AtomicBool,
     /// How many requests wait for `reserved_bytes`.
     waiting: AtomicUsize,
     requests: RequestLimits,
@@ -158,7 +160,8 @@ impl Budget {
             turns: semaphore(MEMBER_TURNS),
             reads: semaphore(MEMBER_READS),
             calls: AtomicUsize::new(0),
-            is_crowded: Arc::default(),
+            crowd: Arc::default(),
+            was_crowded: AtomicBool::new(false),
             waiting: AtomicUsize::new(0),
             requests,
             limit_bytes: plan.limit_bytes().into(),
@@ -198,7 +201,14 @@ impl Budget {
         }
         let has_many_calls = self.calls.load(Ordering::Relaxed) >= plan.calls() / 2;
         let is_pressed = self.memory.latest().pressure > Pressure::None;
-        self.is_crowded.store(has_many_calls || is_pressed, Ordering::Relaxed);
+        let was_crowded = self.was_crowded.swap(false, Ordering::Relaxed);
+        self.crowd.is_crowded.store(has_many_calls || is_pressed || was_crowded, Ordering::Relaxed);
+    }
+
+    /// Notes that one of the member's budgets is running out.
+    fn note_crowd(&self) {
+        self.crowd.is_crowded.store(true, Ordering::Relaxed);
+        self.was_crowded.store(true, Ordering::Relaxed);
     }
 
     /// The memory of the requests and the reservations.
@@ -213,6 +223,17 @@ impl Budget {
     /// The shares of all connections.
     pub(crate) fn shares(&self) -> Vec<Arc<Share>> {
         self.lock_shares().values().filter_map(Weak::upgrade).collect()
+    }
+
+    /// What a read keeps whose view is about as old as the latest one, if it has no more than `size_bytes`.
+    pub(crate) fn latest(&self, size_bytes: u64) -> Kept {
+        let size_bytes = size_bytes.min(self.store_bytes.load(Ordering::Relaxed));
+        Kept { turnover_bytes: self.memory.turnover_bytes(), size_bytes, is_urgent: false }
+    }
+
+    /// What a backup keeps that begins now, or another read of all stores by an operator.
+    pub(crate) fn whole_store(&self) -> Kept {
+        Kept { is_urgent: true, ..self.latest(u64::MAX) }
     }
 
     /// Counts a call that the member refuses because it is short of memory, and returns its error.
@@ -320,7 +341,7 @@ impl Share {
         let limits = MemoryLimits::new(plan, member.requests);
         let share = Arc::new(Share {
             remote,
-            buffers: Arc::new(Buffers::new(Arc::clone(&member.is_crowded))),
+            buffers: Arc::new(Buffers::new(Arc::clone(&member.crowd))),
             member: Arc::clone(member),
             limit_bytes: plan.limit_bytes(),
             calls: AtomicUsize::new(0),
@@ -361,7 +382,7 @@ impl Share {
         }
         let calls_max = budget.plan().calls();
         if calls >= calls_max / 2 {
-            budget.is_crowded.store(true, Ordering::Relaxed);
+            budget.note_crowd();
         }
         if calls >= calls_max {
             return Err(errors::too_many());
@@ -378,11 +399,13 @@ impl Share {
     /// Takes memory for `count` more bytes of a request that holds `before`.
     pub(crate) fn hold(&self, count: usize, before: usize) -> Result<Held, Status> {
         let member = &self.member.request_bytes.permits;
+        let is_member_scarce = member.available_permits() < self.member.limits().request_bytes / 4;
+        if is_member_scarce {
+            self.member.note_crowd();
+        }
         // A connection's own renewals and reads must pass its large writes too.
-        let is_scarce = || {
-            member.available_permits() < self.member.limits().request_bytes / 4
-                || self.request_bytes.available_permits() < self.limits().request_bytes / 16
-        };
+        let is_scarce =
+            || is_member_scarce || self.request_bytes.available_permits() < self.limits().request_bytes / 16;
         if before + count > SMALL_REQUEST_BYTES && is_scarce() {
             return Err(errors::too_many());
         }
@@ -420,6 +443,9 @@ impl Share {
         let is_short = budget.memory.is_short()
             && budget.streams.used() as u64 * STREAM_BYTES >= budget.plan().pressed_bytes() / 2;
         let slot = if is_short { Err(errors::too_many()) } else { take(&budget.streams.permits) };
+        if slot.is_err() {
+            budget.note_crowd();
+        }
         let slot = match slot {
             Err(_) if is_urgent => take(&self.own_stream),
             Err(_) if is_short => Err(budget.refuse_for_memory()),
@@ -435,12 +461,6 @@ impl Share {
     /// Counts a read that keeps a part of the store while it waits.
     pub(crate) fn long_read(&self, kept: Kept) -> LongRead {
         self.member.long_reads.begin(kept)
-    }
-
-    /// What a read keeps whose view is about as old as the latest one, if it has no more than `size_bytes`.
-    pub(crate) fn latest(&self, size_bytes: u64) -> Kept {
-        let store_bytes = self.member.store_bytes.load(Ordering::Relaxed);
-        Kept { turnover_bytes: self.member.memory.turnover_bytes(), size_bytes: size_bytes.min(store_bytes) }
     }
 
     /// A place for a call that waits for its rate, if one is free now.

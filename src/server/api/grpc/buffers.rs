@@ -14,8 +14,8 @@ use super::inbound::WindowUse;
 /// What waits for a full socket: the connection's buffer, that of TLS, and the kernel's unsent bytes.
 const BLOCKED_BYTES: usize = 192 << 10;
 
-/// What waits in the socket of a connection whose client sends faster than the member reads.
-const BEHIND_BYTES: usize = 128 << 10;
+/// The usual size of the kernel's buffer for received bytes.
+const BEHIND_BYTES_MAX: usize = 128 << 10;
 
 /// The tasks and the state of a call that waits until its client reads.
 const CALL_BYTES: usize = 4 << 10;
@@ -26,6 +26,15 @@ const SLOT_BYTES: usize = 512;
 /// So many slots belong to the size of any connection.
 const FREE_SLOTS: usize = 32;
 
+/// What all connections of a member know of its state.
+#[derive(Default)]
+pub(crate) struct Crowd {
+    /// The member has so many calls, or so little memory, that connections must read in small steps.
+    pub(crate) is_crowded: AtomicBool,
+    /// The member is under pressure, and the backstop has just had to close connections.
+    pub(crate) is_shedding: AtomicBool,
+}
+
 /// The buffers of a connection. Its own thread changes them, and the backstop reads them.
 #[derive(Default)]
 pub(crate) struct Buffers {
@@ -35,9 +44,9 @@ pub(crate) struct Buffers {
     /// What the socket may still hold.
     socket_bytes: AtomicUsize,
     is_blocked: AtomicBool,
-    is_behind: AtomicBool,
-    /// All connections of a member share this.
-    is_crowded: Arc<AtomicBool>,
+    /// What was read since the socket was last empty. About as much again may wait in it.
+    behind_bytes: AtomicUsize,
+    crowd: Arc<Crowd>,
     /// The calls that have begun in this turn.
     turn_calls: AtomicUsize,
     /// The most calls that the connection has had at once.
@@ -50,8 +59,8 @@ pub(crate) struct Buffers {
 }
 
 impl Buffers {
-    pub(super) fn new(is_crowded: Arc<AtomicBool>) -> Buffers {
-        Buffers { is_crowded, ..Buffers::default() }
+    pub(crate) fn new(crowd: Arc<Crowd>) -> Buffers {
+        Buffers { crowd, ..Buffers::default() }
     }
 
     /// Notes that the socket has taken these bytes. It takes more only when it has sent nearly all of the earlier ones.
@@ -67,14 +76,32 @@ impl Buffers {
         self.is_blocked.store(true, Ordering::Relaxed);
     }
 
-    /// Whether the member has so many calls, or so little memory, that the connection must read in small steps.
     pub(crate) fn is_crowded(&self) -> bool {
-        self.is_crowded.load(Ordering::Relaxed)
+        self.crowd.is_crowded.load(Ordering::Relaxed)
     }
 
-    /// Notes the end of a turn of the connection's task. `is_behind` says whether it has left bytes in its socket.
-    pub(crate) fn note_turn(&self, is_behind: bool) {
-        self.is_behind.store(is_behind, Ordering::Relaxed);
+    /// Whether the connection must close itself. An eviction waits for the other tasks of a busy thread, and each of those
+    /// may fill one more socket meanwhile.
+    pub(crate) fn must_close(&self) -> bool {
+        self.is_blocked.load(Ordering::Relaxed) && self.crowd.is_shedding.load(Ordering::Relaxed)
+    }
+
+    /// Notes bytes from the client. One that still sends has most likely read what the socket has taken.
+    pub(crate) fn note_read(&self, bytes: usize) {
+        let behind_bytes = self.behind_bytes.load(Ordering::Relaxed) + bytes;
+        self.behind_bytes.store(behind_bytes.min(BEHIND_BYTES_MAX), Ordering::Relaxed);
+        if !self.is_blocked.load(Ordering::Relaxed) {
+            self.socket_bytes.store(0, Ordering::Relaxed);
+        }
+    }
+
+    /// Notes that the socket has nothing more to read.
+    pub(crate) fn note_drained(&self) {
+        self.behind_bytes.store(0, Ordering::Relaxed);
+    }
+
+    /// Notes the start of a turn of the connection's task.
+    pub(crate) fn note_turn(&self) {
         self.turn_calls.store(0, Ordering::Relaxed);
     }
 
@@ -96,7 +123,7 @@ impl Buffers {
         let call_bytes = slots * SLOT_BYTES + self.blocked_calls.load(Ordering::Relaxed) * CALL_BYTES;
         let unsent_bytes =
             self.frame_bytes.load(Ordering::Relaxed) + self.socket_bytes.load(Ordering::Relaxed);
-        let behind_bytes = if self.is_behind.load(Ordering::Relaxed) { BEHIND_BYTES } else { 0 };
+        let behind_bytes = self.behind_bytes.load(Ordering::Relaxed);
         (self.window.bytes() + behind_bytes + call_bytes + unsent_bytes) as u64
     }
 
@@ -148,5 +175,31 @@ impl Buf for Unsent {
 
     fn advance(&mut self, count: usize) {
         self.bytes.advance(count);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_client_that_has_read_its_reply_and_sent_a_request_costs_nothing() {
+        let buffers = Buffers::default();
+        buffers.note_written(64 << 10);
+        assert_eq!(buffers.size_bytes(), 64 << 10);
+        buffers.note_read(5000);
+        assert_eq!(buffers.size_bytes(), 5000);
+        buffers.note_drained();
+        assert_eq!(buffers.size_bytes(), 0);
+    }
+
+    #[test]
+    fn a_client_that_sends_without_reading_costs_more_with_each_call() {
+        let buffers = Arc::<Buffers>::default();
+        buffers.note_blocked();
+        buffers.note_read(100);
+        buffers.note_drained();
+        buffers.note_call();
+        assert_eq!(buffers.size_bytes(), (BLOCKED_BYTES + CALL_BYTES) as u64);
     }
 }

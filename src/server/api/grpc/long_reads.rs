@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::oneshot;
+use tokio::sync::oneshot::error::TryRecvError;
 use tonic::Status;
 
 use crate::server::api::errors;
@@ -19,11 +20,13 @@ pub(crate) struct Kept {
     pub(crate) turnover_bytes: u64,
     /// The most that the read can keep.
     pub(crate) size_bytes: u64,
+    /// Whether it is a backup or another read of an operator. Those are ended last.
+    pub(crate) is_urgent: bool,
 }
 
 impl Kept {
     pub(crate) fn of(view: &SharedEngine) -> Kept {
-        Kept { turnover_bytes: view.turnover_bytes, size_bytes: view.memory_bytes() }
+        Kept { turnover_bytes: view.turnover_bytes, size_bytes: view.memory_bytes(), is_urgent: false }
     }
 }
 
@@ -31,7 +34,7 @@ impl Kept {
 type Id = (u64, u64);
 
 struct Entry {
-    size_bytes: u64,
+    kept: Kept,
     /// Dropping it ends the read.
     _end: oneshot::Sender<()>,
 }
@@ -40,6 +43,30 @@ struct Entry {
 struct Entries {
     running: BTreeMap<Id, Entry>,
     begun: u64,
+}
+
+/// Adds up what views of one store keep, from the newest to the oldest.
+#[derive(Clone, Copy)]
+struct Chain {
+    /// The turnover at the oldest view so far.
+    turnover_bytes: u64,
+    /// The turnover between that view and the next one. What was replaced later is counted with the next one.
+    gap_bytes: u64,
+    /// What that view keeps. All its reads share it.
+    view_bytes: u64,
+}
+
+impl Chain {
+    /// Adds a read that is no newer than the earlier ones, and returns what it keeps beyond them.
+    fn add(&mut self, read: Kept) -> u64 {
+        if read.turnover_bytes < self.turnover_bytes {
+            let gap_bytes = self.turnover_bytes - read.turnover_bytes;
+            *self = Chain { turnover_bytes: read.turnover_bytes, gap_bytes, view_bytes: 0 };
+        }
+        let added_bytes = read.size_bytes.min(self.gap_bytes).saturating_sub(self.view_bytes);
+        self.view_bytes += added_bytes;
+        added_bytes
+    }
 }
 
 /// The long reads of a member. Clones share them.
@@ -63,7 +90,7 @@ impl LongReads {
         let mut entries = self.lock();
         entries.begun += 1;
         let id = (kept.turnover_bytes, entries.begun);
-        entries.running.insert(id, Entry { size_bytes: kept.size_bytes, _end });
+        entries.running.insert(id, Entry { kept, _end });
         LongRead { all: self.clone(), id, end }
     }
 
@@ -72,45 +99,50 @@ impl LongReads {
     }
 
     /// Ends the oldest reads, until the others keep at most `bytes_max` at the member's current turnover. Returns what
-    /// those keep, and how many reads have ended.
-    pub(crate) fn limit(&self, turnover_bytes: u64, bytes_max: u64) -> (u64, usize) {
+    /// those keep, and how many reads have ended. The oldest urgent read counts only with `ends_urgent`.
+    pub(crate) fn limit(&self, turnover_bytes: u64, bytes_max: u64, ends_urgent: bool) -> (u64, usize) {
         let running = &mut self.lock().running;
+        // A small read cannot stand for what a large one keeps. So only reads of about the same size form a chain.
+        let mut chains = [Chain { turnover_bytes, gap_bytes: 0, view_bytes: 0 }; 65];
         let mut kept_bytes = 0;
-        // The reads of one view share what they keep.
-        let mut view = Kept { turnover_bytes, size_bytes: 0 };
-        let mut view_bytes = 0;
-        let mut gap_bytes = 0;
-        let mut newest_ended = None;
-        for (&(taken_at, _), entry) in running.iter().rev() {
-            if taken_at < view.turnover_bytes {
-                // What was replaced after the next view is counted there.
-                gap_bytes = view.turnover_bytes - taken_at;
-                view = Kept { turnover_bytes: taken_at, size_bytes: 0 };
-                kept_bytes += view_bytes;
+        let mut ended = Vec::new();
+        let oldest_urgent = running.iter().find(|(_, entry)| entry.kept.is_urgent).map(|(id, _)| id);
+        for (id, Entry { kept, .. }) in running.iter().rev() {
+            if oldest_urgent == Some(id) && !ends_urgent {
+                continue;
             }
-            view.size_bytes = view.size_bytes.max(entry.size_bytes);
-            view_bytes = view.size_bytes.min(gap_bytes);
-            if kept_bytes + view_bytes > bytes_max {
-                newest_ended = Some(taken_at);
-                break;
+            let chain = &mut chains[kept.size_bytes.leading_zeros() as usize];
+            let mut longer = *chain;
+            let added_bytes = longer.add(*kept);
+            if kept_bytes + added_bytes > bytes_max {
+                ended.push(*id);
+            } else {
+                *chain = longer;
+                kept_bytes += added_bytes;
             }
         }
-        let Some(newest_ended) = newest_ended else { return (kept_bytes + view_bytes, 0) };
-        let before = running.len();
-        running.retain(|(taken_at, _), _| *taken_at > newest_ended);
-        (kept_bytes, before - running.len())
+        for id in &ended {
+            running.remove(id);
+        }
+        (kept_bytes, ended.len())
     }
 }
 
 impl LongRead {
+    /// Fails once the member has ended the read.
+    pub(crate) fn check(&mut self) -> Result<(), Status> {
+        match self.end.try_recv() {
+            Err(TryRecvError::Empty) => Ok(()),
+            _ => Err(errors::read_ended()),
+        }
+    }
+
     /// Runs a part of the read, unless the member ends the read first.
     pub(crate) async fn run<T>(
         &mut self,
         part: impl Future<Output = Result<T, Status>>,
     ) -> Result<T, Status> {
-        if self.end.is_terminated() {
-            return Err(errors::read_ended());
-        }
+        self.check()?;
         tokio::select! {
             biased;
             _ = &mut self.end => Err(errors::read_ended()),
@@ -133,10 +165,11 @@ mod tests {
     /// and which reads go on.
     async fn limited(reads: &[(u64, u64)], bytes_max: u64) -> (u64, Vec<bool>) {
         let all = LongReads::default();
-        let begin =
-            |&(turnover_bytes, size_bytes): &(u64, u64)| all.begin(Kept { turnover_bytes, size_bytes });
+        let begin = |&(turnover_bytes, size_bytes): &(u64, u64)| {
+            all.begin(Kept { turnover_bytes, size_bytes, is_urgent: false })
+        };
         let reads: Vec<_> = reads.iter().map(begin).collect();
-        let (kept_bytes, ended) = all.limit(1000, bytes_max);
+        let (kept_bytes, ended) = all.limit(1000, bytes_max, false);
         let mut go_on = Vec::new();
         for mut read in reads {
             go_on.push(read.run(async { Ok(()) }).await.is_ok());
@@ -154,12 +187,25 @@ mod tests {
 
     #[tokio::test]
     async fn reads_of_one_view_count_once() {
-        assert_eq!(limited(&[(0, 40), (0, 40), (0, 10), (995, 40)], 45).await, (45, vec![true; 4]));
+        assert_eq!(limited(&[(0, 40), (0, 40), (0, 35), (995, 40)], 45).await, (45, vec![true; 4]));
+    }
+
+    #[tokio::test]
+    async fn a_small_read_does_not_hide_an_older_large_one() {
+        assert_eq!(limited(&[(0, 40), (1, 1)], 5).await, (1, vec![false, true]));
+    }
+
+    #[test]
+    fn an_urgent_read_ends_only_if_it_must() {
+        let all = LongReads::default();
+        let mut backup = all.begin(Kept { turnover_bytes: 0, size_bytes: 40, is_urgent: true });
+        assert_eq!((all.limit(1000, 5, false), backup.check().is_ok()), ((0, 0), true));
+        assert_eq!((all.limit(1000, 5, true), backup.check().is_ok()), ((0, 1), false));
     }
 
     #[tokio::test]
     async fn the_oldest_reads_end() {
-        let reads = [(100, 40), (200, 40), (200, 1), (300, 40), (400, 40)];
+        let reads = [(100, 40), (200, 40), (200, 33), (300, 40), (400, 40)];
         assert_eq!(limited(&reads, 100).await, (80, vec![false, false, false, true, true]));
     }
 }

@@ -159,7 +159,7 @@ impl Intake {
             Ok(begun) => begun,
             Err(status) => return refused(call, status),
         };
-        let kept = share.latest(u64::MAX);
+        let kept = self.budget.whole_store();
         let (mut sender, body) = Sender::new(share, call, reservation, kept);
         let runtime = Handle::current();
         spawn_blocking(caller::inherit_blocking(move || {

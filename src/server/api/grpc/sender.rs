@@ -41,7 +41,7 @@ pub(crate) fn body(mut reply: Reply, share: Arc<Share>, call: Call) -> Body {
         }
         first => {
             // A list shares its keys and values with a store in memory.
-            let kept = reply.view().map_or_else(|| share.latest(reply.remaining() as u64), Kept::of);
+            let kept = reply.view().map_or_else(|| share.budget().latest(reply.remaining() as u64), Kept::of);
             let (mut sender, body) = Sender::new(share, call, reply.reservation.take(), kept);
             tokio::spawn(async move {
                 let sent = async {

@@ -22,10 +22,8 @@ use super::limits::{SHORT_BYTES, SHORT_KEYS};
 use super::member::{Member, caller};
 use crate::core::auth::{Access, Need, Shipped, permits};
 use crate::core::kv::{LeaseId, View};
-use crate::core::machine::EntryLimits;
 use crate::core::machine::{Command, Lease};
 use crate::server::node::SharedEngine;
-use crate::server::node::quota::MemoryPlan;
 use crate::server::proto::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse,
     LeaseStatus, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
@@ -53,7 +51,10 @@ impl LeaseService {
 
     pub(super) async fn grant(&self, request: LeaseGrantRequest) -> Result<LeaseGrantResponse, Status> {
         self.member.require_history(FEATURE).await?;
-        self.check_lease_count()?;
+        // Like the quota, this is checked before the proposal, so grants in flight can exceed the limit.
+        if let Some(leases_max) = self.member.client.reached_leases_max() {
+            return Err(errors::too_many_leases(leases_max));
+        }
         let id = if request.id == 0 { random_id()? } else { LeaseId(request.id) };
         // As in etcd, a lease must be able to outlast an election.
         let seconds_min = (self.member.client.timeouts().election * 3 / 2).as_millis().div_ceil(1000).max(1);
@@ -66,19 +67,6 @@ impl LeaseService {
             ttl,
             error: String::new(),
         })
-    }
-
-    /// Like the quota, this is checked before the proposal, so grants in flight can exceed the limit.
-    fn check_lease_count(&self) -> Result<(), Status> {
-        let client = &self.member.client;
-        let view = client.latest();
-        // Below feature level 4, the log has no limits.
-        let smallest = EntryLimits::of(&*view)?.least(client.memory().entry_limits());
-        let leases_max = MemoryPlan::leases(smallest);
-        if view.lease_count() as u64 >= leases_max {
-            return Err(errors::too_many_leases(leases_max));
-        }
-        Ok(())
     }
 
     pub(super) async fn revoke(

@@ -256,7 +256,7 @@ async fn serve_connection(
     let mut closing = api.router.member.closing.subscribe();
     tokio::select! {
         outcome = &mut serving => {
-            return if stream.has_timed_out() { Err(Closure::Unresponsive) } else { outcome.unwrap_or(Ok(())) };
+            return match stream.closure() { Some(closure) => Err(closure), None => outcome.unwrap_or(Ok(())) };
         }
         _ = closing.wait_for(|closes| *closes) => {}
     }

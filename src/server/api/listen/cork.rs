@@ -5,6 +5,10 @@
 //!
 //! The library also reads for as long as bytes arrive, and no call gets its frames meanwhile. So a turn reads a limited
 //! number of bytes.
+//!
+//! A thread runs its tasks in the order in which they woke. With hundreds of busy connections, each step of a renewal would
+//! wait for a turn of them all. So at a [crowded](Buffers::is_crowded) member, a connection reads only a few bytes by
+//! itself. For more it needs its thread's *ticket*, which one connection has at a time.
 
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
@@ -13,9 +17,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
+use crate::server::api::grpc::budget::acquire;
 use crate::server::api::grpc::buffers::Buffers;
+use crate::server::api::observe::Closure;
 use crate::server::tls::Stream;
 
 /// The size of the buffer. A connection has one only while bytes are unsent.
@@ -27,8 +34,22 @@ const FIRST_BUFFER_BYTES: usize = 1 << 10;
 /// A connection that has read this much lets the other tasks of its thread run.
 const TURN_BYTES: usize = 64 << 10;
 
-/// The same at a crowded member. h2 takes memory for every call in these bytes before any can be refused.
-const CROWDED_TURN_BYTES: usize = 4 << 10;
+/// The same at a crowded member, with the ticket and without it. h2 takes memory for every call in these bytes before any
+/// can be refused.
+const TICKET_TURN_BYTES: usize = 4 << 10;
+const FREE_TURN_BYTES: usize = 256;
+
+thread_local! {
+    static TICKET: Arc<Semaphore> = Arc::new(Semaphore::new(1));
+}
+
+/// The wait for the ticket.
+type Queued = Pin<Box<dyn Future<Output = OwnedSemaphorePermit> + Send>>;
+
+fn queue_for_ticket() -> Queued {
+    let ticket = TICKET.with(Arc::clone);
+    Box::pin(async move { acquire(&ticket, 1).await })
+}
 
 /// A stream with a write buffer. All clones belong to one task, so the lock is never contended.
 #[derive(Clone)]
@@ -44,10 +65,14 @@ struct Buffered {
     is_http1: Option<bool>,
     /// The first bytes of the stream, if they have only been looked at.
     peeked: Vec<u8>,
-    /// How much this turn has read.
+    /// How much more this turn may read.
     turn_bytes: usize,
+    /// Whether this turn has wanted more.
+    is_cut_short: bool,
     last_read: Instant,
     has_timed_out: bool,
+    /// Whether the connection has closed itself, to free its memory.
+    has_shed: bool,
 }
 
 impl Buffered {
@@ -57,10 +82,6 @@ impl Buffered {
         self.has_timed_out |= matches!(error.kind(), TimedOut | HostUnreachable | NetworkUnreachable);
     }
 
-    fn is_turn_over(&self) -> bool {
-        self.turn_bytes >= if self.buffers.is_crowded() { CROWDED_TURN_BYTES } else { TURN_BYTES }
-    }
-
     fn poll_receive(&mut self, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         if !self.peeked.is_empty() {
             let count = self.peeked.len().min(buffer.remaining());
@@ -68,15 +89,48 @@ impl Buffered {
             self.peeked = self.peeked[count..].to_vec();
             return Poll::Ready(Ok(()));
         }
-        if self.is_turn_over() {
-            context.waker().wake_by_ref();
+        if self.turn_bytes == 0 {
+            // `drive` wakes the task for its next turn.
+            self.is_cut_short = true;
             return Poll::Pending;
         }
         let before = buffer.filled().len();
-        let read = ready!(Pin::new(&mut self.stream).poll_read(context, buffer));
-        self.turn_bytes += buffer.filled().len() - before;
+        let Poll::Ready(read) = self.poll_read_in_turn(context, buffer) else {
+            self.buffers.note_drained();
+            return Poll::Pending;
+        };
+        let count = buffer.filled().len() - before;
+        self.buffers.note_read(count);
+        self.turn_bytes = self.turn_bytes.saturating_sub(count);
         self.last_read = Instant::now();
         Poll::Ready(read.inspect_err(|error| self.note_failure(error)))
+    }
+
+    fn poll_read_in_turn(
+        &mut self,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        // An exact limit needs zeroed bytes, so an ordinary turn may end a little late instead.
+        if !self.buffers.is_crowded() {
+            return Pin::new(&mut self.stream).poll_read(context, buffer);
+        }
+        let mut part = ReadBuf::new(buffer.initialize_unfilled_to(self.turn_bytes.min(buffer.remaining())));
+        ready!(Pin::new(&mut self.stream).poll_read(context, &mut part))?;
+        let count = part.filled().len();
+        buffer.advance(count);
+        Poll::Ready(Ok(()))
+    }
+
+    fn begin_turn(&mut self, has_ticket: bool, is_queued: bool) {
+        self.is_cut_short = false;
+        self.turn_bytes = match self.buffers.is_crowded() {
+            false => TURN_BYTES,
+            true if has_ticket => TICKET_TURN_BYTES,
+            true if is_queued => 0,
+            true => FREE_TURN_BYTES,
+        };
+        self.buffers.note_turn();
     }
 
     fn poll_send(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -116,9 +170,11 @@ impl Corked {
             written: 0,
             is_http1: None,
             peeked: Vec::new(),
-            turn_bytes: 0,
+            turn_bytes: TURN_BYTES,
+            is_cut_short: false,
             last_read: Instant::now(),
             has_timed_out: false,
+            has_shed: false,
         })))
     }
 
@@ -146,21 +202,42 @@ impl Corked {
         self.lock().last_read
     }
 
-    /// Whether TCP has given up on the other end.
-    pub(crate) fn has_timed_out(&self) -> bool {
-        self.lock().has_timed_out
+    /// Why the stream has failed, unless the client has closed it.
+    pub(crate) fn closure(&self) -> Option<Closure> {
+        let buffered = self.lock();
+        if buffered.has_timed_out {
+            return Some(Closure::Unresponsive);
+        }
+        buffered.has_shed.then_some(Closure::Memory)
     }
 
     /// Runs the user of this stream, and sends its bytes whenever it waits. Returns `None` early if the stream fails.
     pub(crate) async fn drive<T>(&self, connection: impl Future<Output = T>) -> Option<T> {
         let mut connection = pin!(connection);
+        let mut queued: Option<Queued> = None;
+        let mut used_ticket: Option<OwnedSemaphorePermit> = None;
         poll_fn(|context| {
+            let mut ticket = None;
+            if let Some(Poll::Ready(granted)) = queued.as_mut().map(|queued| queued.as_mut().poll(context)) {
+                ticket = Some(granted);
+                queued = None;
+            }
+            drop(used_ticket.take());
+            self.lock().begin_turn(ticket.is_some(), queued.is_some());
+
             let polled = connection.as_mut().poll(context).map(Some);
             let mut buffered = self.lock();
-            buffered.buffers.note_turn(buffered.is_turn_over());
-            buffered.turn_bytes = 0;
+            let is_crowded = buffered.buffers.is_crowded();
+            if buffered.is_cut_short && (queued.is_none() || !is_crowded) {
+                queued = is_crowded.then(queue_for_ticket);
+                // The other ready connections must find the ticket taken, or none would wait. It is kept only until the
+                // poll that this wakes, so a connection that no longer reads cannot hold up the others.
+                used_ticket = ticket;
+                context.waker().wake_by_ref();
+            }
             let has_failed = matches!(buffered.poll_send(context), Poll::Ready(Err(_)));
-            if has_failed && polled.is_pending() { Poll::Ready(None) } else { polled }
+            buffered.has_shed = buffered.buffers.must_close();
+            if (has_failed || buffered.has_shed) && polled.is_pending() { Poll::Ready(None) } else { polled }
         })
         .await
     }
@@ -224,10 +301,12 @@ impl AsyncWrite for Corked {
 #[cfg(test)]
 mod tests {
     use std::future::pending;
+    use std::sync::atomic::{AtomicUsize, Ordering};
 
     use tokio::io::{AsyncWriteExt, duplex};
 
     use super::*;
+    use crate::server::api::grpc::buffers::Crowd;
 
     #[tokio::test]
     async fn flushed_bytes_are_sent_together_when_the_writer_waits() {
@@ -247,6 +326,44 @@ mod tests {
             count = far.read(&mut received) => assert_eq!(&received[..count.expect("the pipe is open")], b"onetwo"),
         }
         assert_eq!(corked.lock().buffer.capacity(), 0);
+    }
+
+    #[tokio::test]
+    async fn at_a_crowded_member_a_small_read_does_not_wait_for_all_busy_connections() {
+        let crowd = Arc::new(Crowd { is_crowded: true.into(), ..Crowd::default() });
+        let total = Arc::new(AtomicUsize::new(0));
+        let read_all = |sent: usize| {
+            let (near, mut far) = duplex(sent);
+            let corked = Corked::new(Box::new(near), Arc::new(Buffers::new(Arc::clone(&crowd))));
+            let total = Arc::clone(&total);
+            tokio::spawn(async move {
+                far.write_all(&vec![0; sent]).await.expect("the pipe is open");
+                drop(far);
+                let read = async {
+                    let mut buffer = vec![0; 1 << 16];
+                    while let count @ 1.. = corked.clone().read(&mut buffer).await.expect("the pipe is open")
+                    {
+                        total.fetch_add(count, Ordering::Relaxed);
+                    }
+                    total.load(Ordering::Relaxed)
+                };
+                corked.drive(read).await.expect("the pipe is open")
+            })
+        };
+        let mut busy = Vec::new();
+        for _ in 0..50 {
+            busy.push(read_all(100_000));
+        }
+        while total.load(Ordering::Relaxed) < 100_000 {
+            tokio::task::yield_now().await;
+        }
+        let before = total.load(Ordering::Relaxed);
+        let after = read_all(30).await.expect("the task ends");
+        assert!(after - before <= 3 * TICKET_TURN_BYTES, "others have read {} bytes first", after - before);
+        for task in busy {
+            task.await.expect("the task ends");
+        }
+        assert_eq!(total.load(Ordering::Relaxed), 50 * 100_000 + 30);
     }
 
     #[tokio::test]

@@ -85,7 +85,9 @@ impl Api {
     pub(crate) fn start_backups(&self, workers: &workers::Workers) {
         if let Some(backups) = self.router.backups.clone() {
             let router = Arc::clone(&self.router);
-            workers.spawn(Box::pin(async move { router.maintenance.run_schedule(backups).await }));
+            workers.spawn(Box::pin(async move {
+                router.maintenance.run_schedule(backups, &router.intake.budget).await
+            }));
         }
     }
 

@@ -10,6 +10,7 @@ use tonic::Status;
 
 use super::MaintenanceService;
 use crate::core::auth::{Caller, ROOT};
+use crate::server::api::grpc::budget::Budget;
 use crate::server::api::member::caller::Context;
 use crate::server::node::backups::{Backups, Keeper};
 use crate::server::proto::method;
@@ -40,7 +41,7 @@ async fn with_keeper<T: Send + 'static>(
 
 impl MaintenanceService {
     /// Runs until it is dropped.
-    pub(crate) async fn run_schedule(&self, backups: Arc<Backups>) {
+    pub(crate) async fn run_schedule(&self, backups: Arc<Backups>, budget: &Budget) {
         let Running(backups) = &Running(backups);
         let client = &self.member.client;
         let health = &backups.health;
@@ -60,7 +61,7 @@ impl MaintenanceService {
                 next = Instant::now();
                 pause = RETRY_PAUSE;
             } else if Instant::now() >= next {
-                let wait = match self.take_if_due(&keeper, health.interval).await {
+                let wait = match self.take_if_due(&keeper, health.interval, budget).await {
                     Ok(wait) => {
                         pause = RETRY_PAUSE;
                         wait
@@ -81,7 +82,12 @@ impl MaintenanceService {
     }
 
     /// Returns how long to wait.
-    async fn take_if_due(&self, keeper: &Arc<Mutex<Keeper>>, interval: Duration) -> io::Result<Duration> {
+    async fn take_if_due(
+        &self,
+        keeper: &Arc<Mutex<Keeper>>,
+        interval: Duration,
+        budget: &Budget,
+    ) -> io::Result<Duration> {
         let wait = with_keeper(keeper, Keeper::time_until_due).await?;
         if !wait.is_zero() {
             return Ok(wait);
@@ -94,11 +100,15 @@ impl MaintenanceService {
         let root = Arc::new(Caller::Certificate(ROOT.to_owned()));
         let context = Context::new(Arc::clone(&self.member), Some(root), method::maintenance::SNAPSHOT);
         let (write, revision) = context.scope(async { self.backend.backup(None) }).await.map_err(failed)?;
+        let mut read = budget.long_reads.begin(budget.whole_store());
         let size_bytes = self.size_bytes().await;
         with_keeper(keeper, move |keeper| {
             keeper.take(revision.0, size_bytes, |put| {
-                write(&mut |chunk, _| put(chunk).map_err(|error| Status::internal(error.to_string())))
-                    .map_err(failed)
+                write(&mut |chunk, _| {
+                    read.check()?;
+                    put(chunk).map_err(|error| Status::internal(error.to_string()))
+                })
+                .map_err(failed)
             })
         })
         .await?;

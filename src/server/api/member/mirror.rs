@@ -75,7 +75,7 @@ impl Member {
                 return Ok((response, None));
             }
             let (response, stamp) =
-                self.client.submit(command, caller).await.map_err(|failure| match failure {
+                self.client.submit_of_client(command, caller).await.map_err(|failure| match failure {
                     OVERSIZED => errors::entry_too_large(Some(self.client.entry_bytes(command, caller))),
                     _ => errors::failed(failure),
                 })?;

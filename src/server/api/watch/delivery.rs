@@ -14,6 +14,7 @@ use super::backlog::Backlog;
 use super::encode::{Deferred, Part};
 use super::hub::{Batch, CREDIT_BYTES, Subscription};
 use crate::server::api::errors;
+use crate::server::api::grpc::long_reads::LongRead;
 use crate::server::api::grpc::reply::Reply;
 use crate::server::api::grpc::sender::READ_TIMEOUT;
 use crate::server::api::grpc::stream::Writer;
@@ -32,6 +33,8 @@ pub(super) struct Delivery<'a> {
     waiting: Option<Batch>,
     /// The error that follows them.
     end: Option<Status>,
+    /// Counts the views of the batches, once the stream has had to wait with one.
+    read: Option<LongRead>,
     writer: &'a Writer,
     backlog: &'a Backlog,
 }
@@ -42,7 +45,7 @@ impl<'a> Delivery<'a> {
         writer: &'a Writer,
         backlog: &'a Backlog,
     ) -> Delivery<'a> {
-        Delivery { batches, waiting: None, end: None, writer, backlog }
+        Delivery { batches, waiting: None, end: None, read: None, writer, backlog }
     }
 
     /// Sends batches until the stream fails.
@@ -51,10 +54,9 @@ impl<'a> Delivery<'a> {
         loop {
             let mut batch = self.next().await?;
             batch.denial.iter().for_each(|error| self.writer.trace.report_denial(&(*error).into()));
-            if batch.holds_view() {
-                Box::pin(self.send_from_view(&mut batch)).await?;
-            } else {
-                self.send(&mut batch).await?;
+            self.send(&mut batch).await?;
+            if !self.waiting.as_ref().is_some_and(Batch::holds_view) {
+                self.read = None;
             }
             credit += batch.cost;
             if credit >= CREDIT_STEP_BYTES {
@@ -89,13 +91,6 @@ impl<'a> Delivery<'a> {
         }
     }
 
-    /// Sends a batch with deferred events, unless the member needs the memory that their view keeps.
-    async fn send_from_view(&mut self, batch: &mut Batch) -> Result<(), Status> {
-        let share = self.writer.share();
-        let mut read = share.long_read(share.latest(u64::MAX));
-        read.run(self.send(batch)).await
-    }
-
     async fn send(&mut self, batch: &mut Batch) -> Result<(), Status> {
         let writer = self.writer;
         let holds_view = batch.holds_view();
@@ -116,6 +111,13 @@ impl<'a> Delivery<'a> {
             }
         }
         self.unless_stalled(writer.send_and_flush(encoded, batch.messages), holds_view).await
+    }
+
+    /// Counts the stream as a long read, and returns whether the member has ended that.
+    fn keeps_too_much(&mut self) -> bool {
+        let share = self.writer.share();
+        let read = self.read.get_or_insert_with(|| share.long_read(share.budget().latest(u64::MAX)));
+        read.check().is_err()
     }
 
     /// Waits for the client to read. Gives the stream up if it does not, and keeps what others need. `holds_view` says
@@ -139,8 +141,8 @@ impl<'a> Delivery<'a> {
             self.collect();
             let fills_backlog = was_backlog_full() && sent_bytes < STALL_BYTES;
             // A view keeps the space of all values that are replaced meanwhile, even if its batch only waits.
-            let keeps_space = silence >= READ_TIMEOUT
-                && (holds_view || self.waiting.as_ref().is_some_and(Batch::holds_view));
+            let has_view = holds_view || self.waiting.as_ref().is_some_and(Batch::holds_view);
+            let keeps_space = has_view && (silence >= READ_TIMEOUT || self.keeps_too_much());
             // A deferred fragment has reserved its memory, and another request waits for some.
             let keeps_reservation = holds_view && sent_bytes == 0 && self.writer.share().is_contended();
             if fills_backlog || keeps_space || keeps_reservation {

@@ -21,6 +21,7 @@ use std::time::{Duration, Instant, SystemTime};
 use nix::time::ClockId;
 
 use self::calls::{Call, Waiter};
+pub(crate) use self::proposals::COMPACTION_KEY;
 pub use self::proposals::Proposed;
 use self::published::Published;
 use super::metrics::Metrics;
@@ -45,7 +46,7 @@ pub(crate) use crate::core::host::oversized::OVERSIZED;
 pub(crate) use crate::core::host::renewals;
 use crate::core::host::{Input, Outcome, Reply, Request, Timeouts};
 use crate::core::kv::LeaseId;
-use crate::core::machine::{Level, Meta};
+use crate::core::machine::{EntryLimits, Level, Meta};
 use crate::core::raft::{NodeId, Refusal};
 use crate::core::replica::Failure;
 use crate::core::takeover::{self, AccountsMark, Phase};
@@ -78,6 +79,8 @@ pub(super) struct Config {
     pub(super) quota: Arc<Quota>,
     pub(super) memory: Arc<Memory>,
     pub(super) has_default_cache: bool,
+    /// See [`Client::pace_delete`].
+    pub(super) range_deletes: tokio::sync::Mutex<()>,
 }
 
 /// Reaches the store on disk without the event loop.
@@ -276,6 +279,15 @@ impl Client {
     /// The limit of this member's memory, and its usage.
     pub(crate) fn memory_gauge(&self) -> &Arc<Memory> {
         &self.config.memory
+    }
+
+    /// The limit on leases, if the cluster has reached it.
+    pub(crate) fn reached_leases_max(&self) -> Option<u64> {
+        let view = self.latest();
+        let logged = EntryLimits::of(&*view).expect("the Meta table is in memory");
+        // Below feature level 4, the log has no limits.
+        let leases_max = MemoryPlan::leases(logged.least(self.memory().entry_limits()));
+        (view.lease_count() as u64 >= leases_max).then_some(leases_max)
     }
 
     /// Whether history counts against the quota, because a member's memory limit has fallen.

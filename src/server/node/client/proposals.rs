@@ -3,13 +3,16 @@
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
+use tokio::sync::MutexGuard;
 use tokio::time::{sleep, timeout};
 
 use super::{Client, OVERSIZED, clock_micros, meta};
 use crate::core::auth::Caller;
 use crate::core::codec::limits::ENTRY_BYTES_MAX;
+use crate::core::geo::Stamp;
 use crate::core::host::{Reply, Request};
 use crate::core::kv::{Command, Response, View};
+use crate::core::machine::Op;
 use crate::core::machine::{self, Tables};
 use crate::core::raft::{Bytes, EntryId, Refusal};
 use crate::core::replica::Failure;
@@ -19,6 +22,10 @@ use crate::server::node::storage::engine::SharedEngine;
 
 /// How often a put that waits for a compaction looks at the store.
 const QUOTA_POLL: Duration = Duration::from_millis(10);
+
+/// Kubernetes' API server puts a revision at this key before each compaction.
+pub(crate) const COMPACTION_KEY: &[u8] = b"compact_rev_key";
+const REVISION_DIGITS_MAX: usize = 20;
 
 /// The pause between two warnings of oversized entries. A link or a move of slots repeats its proposal.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
@@ -52,6 +59,19 @@ impl Client {
     ) -> Result<P::Reply, Failure> {
         let (entry, verdict) = self.encode(command, caller);
         self.propose_entry::<P>(entry, verdict).await.map(|(_, reply)| reply)
+    }
+
+    /// As [`submit`](Client::submit), for a client's command. It may pass a quota that only a compaction can relieve.
+    pub(crate) async fn submit_of_client(
+        &self,
+        command: &machine::Command,
+        caller: &Caller,
+    ) -> Result<(machine::Response, Option<Stamp>), Failure> {
+        let (entry, mut verdict) = self.encode(command, caller);
+        if verdict == Verdict::Refuse && self.holds_history() && precedes_compaction(command) {
+            verdict = Verdict::Admit;
+        }
+        self.propose_entry::<machine::Command>(entry, verdict).await.map(|(_, reply)| reply)
     }
 
     /// As [`submit`](Client::submit), for a member's own work, which the metrics of proposals leave out. The command is
@@ -104,24 +124,33 @@ impl Client {
 
     /// What the quota says about a put.
     fn verdict(&self, view: &SharedEngine) -> Verdict {
-        self.config.quota.current().decide(view.usage(), view.position().revision, || meta(view).compacted)
+        self.config.quota.decide(view.usage(), view.position().revision, || meta(view).compacted)
     }
 
-    /// Delays the delete of a range while the history of earlier deletes takes a store in memory well past its quota.
+    /// Gives the delete of a range its turn, if the store is in memory and at least half full. The turn lasts until the
+    /// result is dropped.
     ///
-    /// A deleted key takes more memory than a live one, until the leader has compacted it. The delete is never refused.
-    pub(crate) async fn pace_delete(&self) {
+    /// A deleted key takes more memory than a live one, until the leader has compacted it. So such deletes go one at a time,
+    /// and wait while the history of earlier ones exceeds the quota.
+    pub(crate) async fn pace_delete(&self) -> Result<Option<MutexGuard<'_, ()>>, Failure> {
+        let limit_bytes = self.cluster_quota_bytes();
+        if self.config.engine.is_on_disk() || self.latest().size_bytes() < limit_bytes / 2 {
+            return Ok(None);
+        }
+        let patience = self.config.timeouts.patience;
+        let turn = timeout(patience, self.config.range_deletes.lock()).await;
+        let turn = turn.map_err(|_| Failure::Refused(Refusal::Busy))?;
         let must_wait = || {
-            let quota = self.config.quota.current();
             let usage = self.latest().usage();
-            let slack_bytes = quota.limit_bytes() / 8;
-            let is_over = usage.total_bytes().saturating_sub(slack_bytes) > quota.limit_bytes();
-            quota.compacts_history && is_over && usage.history_bytes > slack_bytes
+            let is_over = usage.total_bytes() > limit_bytes && usage.history_bytes > limit_bytes / 16;
+            is_over && self.config.quota.current().compacts_history
         };
-        let deadline = Instant::now() + self.config.timeouts.patience / 2;
-        while !self.config.engine.is_on_disk() && must_wait() && Instant::now() < deadline {
+        // If no compaction comes, only a delete can help.
+        let deadline = Instant::now() + patience / 2;
+        while must_wait() && Instant::now() < deadline {
             sleep(QUOTA_POLL).await;
         }
+        Ok(Some(turn))
     }
 
     /// Waits for another verdict than to wait, for at most the request timeout.
@@ -138,6 +167,14 @@ impl Client {
         };
         timeout(self.config.timeouts.patience, decided).await.unwrap_or(Verdict::Refuse)
     }
+}
+
+/// Whether a command is the transaction that Kubernetes' API server needs before each compaction.
+fn precedes_compaction(command: &machine::Command) -> bool {
+    let machine::Command::Txn(txn) = command else { return false };
+    let [Op::Put(put)] = &txn.then[..] else { return false };
+    let is_revision = put.value.len() <= REVISION_DIGITS_MAX;
+    put.key.as_slice() == COMPACTION_KEY && is_revision && !txn.otherwise.iter().any(Op::may_grow)
 }
 
 /// Logs the size of an entry that was refused for it. A [`Failure`] cannot carry the size, and a member's own work

@@ -7,6 +7,7 @@ use tracing::Level;
 
 use super::Client;
 use crate::core::host::Input;
+use crate::core::host::metadata::advertised_capacity;
 use crate::core::machine::Tables;
 use crate::server::node::quota::Sizing;
 use crate::server::node::runtime::next_tick;
@@ -33,12 +34,22 @@ impl Client {
             if !is_told || plan != self.config.quota.sizing().plan {
                 is_told = self.resize(|sizing| sizing.follow(plan));
             }
+            if self.config.quota.sizing().must_inherit() && self.catch_up().await.is_ok() {
+                is_told = self.inherit_history_limits();
+            }
             // A member that is behind does not know how much history there is.
             if self.may_lower_history() && self.catch_up().await.is_ok() && self.may_lower_history() {
                 is_told = self.resize(|sizing| sizing.history_plan = sizing.plan);
             }
             next_tick(self.poll_interval(POLL_INTERVAL)).await;
         }
+    }
+
+    fn inherit_history_limits(&self) -> bool {
+        let roster = self.published.roster.latest().value;
+        let members = roster.configuration.members();
+        let advertised = members.filter_map(|id| advertised_capacity(roster.members.get(id)?));
+        self.resize(|sizing| sizing.inherit(advertised))
     }
 
     fn may_lower_history(&self) -> bool {

@@ -33,11 +33,13 @@ use crate::server::handoff::{Publisher, Receiver, Sender, Wakeups, block_on};
 use crate::server::node::error::ServerError;
 use crate::server::node::metrics::Metrics;
 use crate::server::node::metrics::activity::SLOW_APPLY;
-use crate::server::node::quota::Memory;
+use crate::server::node::quota::{Memory, Pressure};
 use crate::server::node::storage::applied_hint::AppliedHint;
 use crate::server::node::storage::disk::{Disk, DiskFile};
 use crate::server::node::storage::engine::copy::Source;
-use crate::server::node::storage::engine::{Base, Flush, SharedEngine, StoredEngine, Stores, start};
+use crate::server::node::storage::engine::{
+    Base, Flush, SharedEngine, StoredEngine, Stores, start, sweep_ahead,
+};
 use crate::server::node::storage::pulse::Pulse;
 use crate::server::node::storage::snapshots::Snapshots;
 use crate::server::threads;
@@ -81,6 +83,11 @@ fn entries_of(work: &ApplyWork) -> &[Entry<Bytes>] {
     if let ApplyWork::Entries { entries, .. } = work { entries } else { &[] }
 }
 
+/// The memory that the changes of the current batch take.
+fn written_bytes(engine: &SharedEngine) -> u64 {
+    engine.changed.put_bytes + CHANGE_BYTES * engine.changed.count()
+}
+
 /// The executor of a server's apply loop.
 pub(super) struct Applier<D: Disk, F> {
     pub(super) stores: Arc<Stores>,
@@ -102,6 +109,8 @@ pub(super) struct Applier<D: Disk, F> {
     pub(super) memory: Arc<Memory>,
     /// The memory of the latest view.
     pub(super) published_bytes: u64,
+    /// Whether [`Executor::ends_batch`] has ended the latest batch.
+    pub(super) has_ended_batch: bool,
     pub(super) source: Arc<Source>,
     /// The state that `source` serves, if the engine is in memory.
     pub(super) image: Option<Arc<Image<SharedEngine>>>,
@@ -170,6 +179,11 @@ impl<D: Disk, F: DiskFile> Applier<D, F> {
     /// Does all queued work, and waits for the running flush whenever the apply loop cannot go on without it.
     fn run_batch(&mut self, apply: &mut ApplyLoop<SharedEngine>) -> Result<(), End> {
         while let Some(wait) = apply.run(self)? {
+            if std::mem::take(&mut self.has_ended_batch) {
+                self.finish(apply, true)?;
+                self.begun = Some(Instant::now());
+                continue;
+            }
             assert!(
                 apply.machine().engine().is_flushing(),
                 "the apply loop waits only for a flush that runs"
@@ -192,6 +206,12 @@ impl<D: Disk, F: DiskFile> Applier<D, F> {
             }
         }
 
+        self.finish(apply, self.memory.latest().pressure > Pressure::None)
+    }
+
+    /// Frees what a batch has left behind. If it `was_costly`, that includes compacted history.
+    fn finish(&mut self, apply: &mut ApplyLoop<SharedEngine>, was_costly: bool) -> Result<(), End> {
+        let changed = apply.machine().engine().changed.clone();
         self.follow(apply);
         // The published view shares the engine's in-memory trees, so each further change would copy tree nodes. The
         // engine therefore switches to a second set of trees. It returns that set instead if it has diverged too far.
@@ -199,6 +219,14 @@ impl<D: Disk, F: DiskFile> Applier<D, F> {
             // Freeing the trees would delay the next entries, so another thread does it. If no thread can start, the
             // closure is dropped and this thread frees them after all.
             drop(threads::spawn("free", move || drop(unused)));
+        }
+        if was_costly {
+            sweep_ahead(apply.machine_mut(), changed.count()).map_err(ApplyError::Engine)?;
+        }
+        // The member cannot refuse what others have taken. A pause lets a snapshot end, which frees the log.
+        if self.memory.is_short() {
+            let pause = self.memory.latest().pause_after(changed.put_bytes, self.memory.plan().limit_bytes());
+            self.pulse.while_waiting(|| std::thread::sleep(pause));
         }
         Ok(())
     }
@@ -212,10 +240,8 @@ impl<D: Disk, F: DiskFile> Applier<D, F> {
 
     /// Counts what the earlier views now keep for themselves, at most. Returns the member's total.
     fn count_turnover(&mut self, engine: &SharedEngine) -> u64 {
-        let changed = &engine.changed;
-        let written_bytes = changed.put_bytes + CHANGE_BYTES * (changed.puts + changed.deletes);
         let before_bytes = std::mem::replace(&mut self.published_bytes, engine.memory_bytes());
-        self.memory.add_turnover(written_bytes + before_bytes.saturating_sub(self.published_bytes))
+        self.memory.add_turnover(written_bytes(engine) + before_bytes.saturating_sub(self.published_bytes))
     }
 
     /// Adds the changes and the duration of a batch to the metrics.
@@ -264,6 +290,15 @@ impl<D: Disk, F: DiskFile> Executor<SharedEngine> for Applier<D, F> {
         }
         self.lease_count = engine.lease_count();
         Ok(())
+    }
+
+    /// On disk, the limit on unflushed changes ends a batch.
+    fn ends_batch(&mut self, engine: &SharedEngine) -> bool {
+        // The history of a delete has copies of its keys, which only the size of the store shows.
+        let grown_bytes = engine.size_bytes().saturating_sub(self.published_bytes);
+        let batch_bytes = written_bytes(engine).max(grown_bytes);
+        self.has_ended_batch = !engine.is_on_disk() && batch_bytes >= self.memory.plan().batch_bytes();
+        self.has_ended_batch
     }
 
     /// Takes one step of the sweep, short enough for entries to wait. Returns whether the sweep is complete.

@@ -287,6 +287,7 @@ fn client_config(settings: &Settings, extras: &Extras, roster: &Roster) -> Confi
         quota: Arc::new(Quota::new(extras.sizing(settings, roster))),
         memory: Arc::clone(&extras.memory),
         has_default_cache: extras.has_default_cache,
+        range_deletes: Default::default(),
     }
 }
 

@@ -132,6 +132,7 @@ pub(super) fn start<D: Disk<File: Send> + Send + Sync + 'static>(
         lease_count: apply_loop.machine().engine().lease_count(),
         begun: None,
         conversion: Default::default(),
+        has_ended_batch: false,
         memory: Arc::clone(&extras.memory),
         published_bytes: apply_loop.machine().engine().memory_bytes(),
     };

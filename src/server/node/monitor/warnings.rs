@@ -82,7 +82,10 @@ pub(crate) async fn log_quota<N>(client: &Client, log: &impl Fn(Level, &str)) ->
             let (quota, remedy) = if quota_bytes < client.quota_bytes() {
                 ("the quota of a smaller member", "give that member a larger quota")
             } else if client.holds_history() {
-                ("the quota of a memory limit that has fallen", "raise that limit again")
+                (
+                    "the quota of a memory limit that has fallen",
+                    "raise that limit again, or set a --quota-backend-bytes that fits",
+                )
             } else {
                 ("--quota-backend-bytes", "raise the quota, which in memory follows --memory-limit")
             };

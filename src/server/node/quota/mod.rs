@@ -32,8 +32,9 @@ pub(crate) use self::plan::MemoryPlan;
 pub(crate) use self::pressure::{Assessment, Estimate, Pressure};
 pub(crate) use self::sizing::{QuotaRule, Sizing, history_plan_at_start};
 use crate::core::host::metadata::Capacity;
-use crate::core::machine::Tables;
-use crate::core::requests::quota;
+use crate::core::kv::Revision;
+use crate::core::machine::{Tables, Usage};
+use crate::core::requests::quota::{self, Verdict};
 use crate::server::node::storage::engine::{Monitor, SharedEngine};
 
 /// A store has much padding if it takes more than this after a rewrite, in percent of its content.
@@ -82,11 +83,13 @@ struct Quotas {
 impl Quotas {
     fn new(own: Sizing, smallest: Option<Capacity>) -> Quotas {
         let own_bytes = own.quota_bytes();
+        // The leader of a data group compacts only for its own quota, so `decide` treats the others apart.
+        let binding = smallest.filter(|_| !own.is_sharded);
         // The quota of a smaller member is reached first, so that member decides whether history gives way.
-        let is_smallest = smallest.is_none_or(|smallest| own_bytes <= smallest.put_bytes());
+        let is_smallest = binding.is_none_or(|smallest| own_bytes <= smallest.put_bytes());
         let compacts_history = own.compacts_by_size && !(is_smallest && own.holds_history());
         let alone = quota::Quota { own_bytes, smallest_bytes: u64::MAX, compacts_history };
-        Quotas { own, smallest, current: alone.within(smallest) }
+        Quotas { own, smallest, current: alone.within(binding) }
     }
 }
 
@@ -117,6 +120,23 @@ impl Quota {
         self.0.read().unwrap_or_else(PoisonError::into_inner).current
     }
 
+    /// The verdict on a put. `compacted` gives the revision of the store's latest compaction.
+    pub(crate) fn decide(
+        &self,
+        usage: Usage,
+        revision: Revision,
+        compacted: impl FnOnce() -> Option<Revision>,
+    ) -> Verdict {
+        let quotas = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let current = quotas.current;
+        let of_replicas = quotas.smallest.filter(|_| quotas.own.is_sharded);
+        drop(quotas);
+        if of_replicas.is_some_and(|smallest| fills_replica(usage, smallest.put_bytes())) {
+            return Verdict::Refuse;
+        }
+        current.decide(usage, revision, compacted)
+    }
+
     /// Whether history counts against the quota only because a member's memory limit has fallen.
     pub(crate) fn holds_history(&self) -> bool {
         let quotas = self.0.read().unwrap_or_else(PoisonError::into_inner);
@@ -131,6 +151,12 @@ impl Quota {
     pub(crate) fn usage(&self, view: &SharedEngine) -> QuotaUsage {
         QuotaUsage::of(self.used_bytes(view), self.current().own_bytes)
     }
+}
+
+/// Whether a data group is too large for a replica with this quota. Its history may exceed the quota by half, because a
+/// leader with a larger share keeps more.
+fn fills_replica(usage: Usage, quota_bytes: u64) -> bool {
+    usage.live_bytes >= quota_bytes || usage.total_bytes() >= quota_bytes.saturating_add(quota_bytes / 2)
 }
 
 /// The default quota in bytes: a third of the memory that this process may use.

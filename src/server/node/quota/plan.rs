@@ -48,6 +48,12 @@ impl MemoryPlan {
         OVERHEAD_BYTES + 32 * request_bytes
     }
 
+    /// The least limit whose plan has these limits on one entry, or 0 if the smallest plan has them.
+    pub(super) fn limit_bytes_with(entry: EntryLimits) -> u64 {
+        let divided_bytes = entry.removed_keys * 4 * REMOVED_KEY_BYTES;
+        if divided_bytes > DIVIDED_BYTES_MIN { OVERHEAD_BYTES + divided_bytes } else { 0 }
+    }
+
     /// The plan of each of so many Raft groups.
     pub(crate) fn shared_among(self, groups: u64) -> MemoryPlan {
         MemoryPlan { limit_bytes: self.limit_bytes / groups, divided_bytes: self.divided_bytes / groups }
@@ -99,6 +105,11 @@ impl MemoryPlan {
             log_bytes: self.log_bytes_max(),
             ..highest
         }
+    }
+
+    /// The changes after which a store in memory ends a batch of entries, so that it can free what they replace.
+    pub(crate) fn batch_bytes(self) -> u64 {
+        self.part(32, u64::MAX)
     }
 
     /// The forwarded writes and their responses in one queue to a peer.

@@ -24,6 +24,11 @@ const GROWTH_BYTES_PER_MILLI: u64 = 1 << 20;
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
+/// A member that is short of memory applies writes at a rate that would fill its free memory in this time. The rate is
+/// never lower than one that would fill its whole limit in the second time.
+const FILL_SECONDS: u64 = 8;
+const SLOWEST_FILL_SECONDS: u64 = 256;
+
 /// What a member must do about its memory. Each level includes those before it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Pressure {
@@ -104,6 +109,13 @@ impl Assessment {
         self.free_bytes = self.free_bytes.min(free_bytes);
     }
 
+    /// How long a member that is short of memory waits after it has applied writes of this size.
+    pub(crate) fn pause_after(self, written_bytes: u64, limit_bytes: u64) -> Duration {
+        let bytes_per_second =
+            (self.free_bytes / FILL_SECONDS).max(limit_bytes / SLOWEST_FILL_SECONDS).max(1);
+        Duration::from_millis(written_bytes * 1000 / bytes_per_second).min(PAUSE_MAX)
+    }
+
     /// The time until the next measurement.
     pub(crate) fn pause(self) -> Duration {
         Duration::from_millis(self.free_bytes / GROWTH_BYTES_PER_MILLI).clamp(PAUSE_MIN, PAUSE_MAX)
@@ -142,6 +154,16 @@ mod tests {
             levels,
             [Pressure::None, Pressure::Tight, Pressure::Tight, Pressure::Short, Pressure::Short]
         );
+    }
+
+    #[test]
+    fn writes_slow_down_as_the_free_memory_shrinks() {
+        let pause = |free: u64, written_bytes| {
+            let assessment = Assessment { free_bytes: free << 20, ..Assessment::default() };
+            assessment.pause_after(written_bytes, 256 << 20).as_millis()
+        };
+        assert_eq!([32, 16, 0].map(|free| pause(free, 1 << 19)), [125, 250, 500]);
+        assert_eq!((pause(0, 100), pause(0, 1 << 30)), (0, 1000));
     }
 
     #[test]

@@ -10,6 +10,12 @@ use crate::core::host::metadata::{Capacity, Fit, advertised_capacity, is_announc
 use crate::core::host::{HISTORY_SHARE, Keep, MemoryBounds, Retention};
 use crate::core::machine::Usage;
 
+/// An advertised quota of this size stands for none.
+const UNLIMITED_BYTES: u64 = 1 << 60;
+
+/// A fall by less than one in so many parts changes no quota. A machine's memory varies a little between boots.
+const NOTICED_PARTS: u64 = 64;
+
 /// How the quota of a member follows from its memory limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum QuotaRule {
@@ -49,13 +55,39 @@ pub(crate) struct Sizing {
     pub(crate) history_plan: MemoryPlan,
 }
 
+/// The plan for the history of a member that has joined, until it [inherits](Sizing::inherit) one. It limits nothing.
+const NOT_INHERITED: MemoryPlan = MemoryPlan::new(1 << 50);
+
 /// The plan for the history at a start, given the metadata that the member has announced before.
-pub(crate) fn history_plan_at_start(memory: &Memory, own_metadata: Option<&[u8]>) -> MemoryPlan {
+pub(crate) fn history_plan_at_start(
+    memory: &Memory,
+    quota: QuotaRule,
+    own_metadata: Option<&[u8]>,
+    is_founder: bool,
+) -> MemoryPlan {
     let plan = memory.plan();
-    let Some(metadata) = own_metadata.filter(|bytes| is_announcement(bytes)) else { return plan };
-    let fit = advertised_capacity(metadata).and_then(|capacity| capacity.fit);
-    let before_bytes = fit.map_or(memory.earlier_limit_bytes, |fit| fit.history_memory_bytes);
+    let Some(metadata) = own_metadata.filter(|bytes| is_announcement(bytes)) else {
+        return if is_founder { plan } else { NOT_INHERITED };
+    };
+    let before_bytes = match advertised_capacity(metadata) {
+        Some(Capacity { fit: Some(fit), .. }) => fit.history_memory_bytes,
+        // The upgrade may come with a lower limit, which only the advertised figures show.
+        Some(capacity) => implied_limit_bytes(capacity, quota).max(memory.earlier_limit_bytes),
+        None => memory.earlier_limit_bytes,
+    };
     MemoryPlan::new(before_bytes.max(plan.limit_bytes()))
+}
+
+/// The least memory limit under which release 0.1.3 has advertised this capacity.
+fn implied_limit_bytes(capacity: Capacity, quota: QuotaRule) -> u64 {
+    let limits_per_quota = match quota {
+        QuotaRule::Fixed(_) => 0,
+        QuotaRule::InMemory(None) => 3,
+        QuotaRule::InMemory(Some(_)) => 2,
+    };
+    // A member that was on disk, or has shards, has advertised no quota that memory could hold.
+    let quota_bytes = if capacity.quota_bytes < UNLIMITED_BYTES { capacity.quota_bytes } else { 0 };
+    MemoryPlan::limit_bytes_with(capacity.entry).max(limits_per_quota * quota_bytes)
 }
 
 impl Sizing {
@@ -65,6 +97,20 @@ impl Sizing {
         if plan.limit_bytes() > self.history_plan.limit_bytes() {
             self.history_plan = plan;
         }
+    }
+
+    pub(crate) fn must_inherit(&self) -> bool {
+        self.history_plan == NOT_INHERITED
+    }
+
+    /// Takes the limits on history that the other members advertise. The member may replace one whose limit has fallen.
+    pub(crate) fn inherit(&mut self, others: impl Iterator<Item = Capacity>) {
+        let limit_bytes = |capacity: Capacity| match capacity.fit {
+            Some(fit) => fit.history_memory_bytes,
+            None => implied_limit_bytes(capacity, self.quota),
+        };
+        let known = others.map(limit_bytes).filter(|bytes| *bytes != NOT_INHERITED.limit_bytes());
+        self.history_plan = MemoryPlan::new(known.min().unwrap_or(0).max(self.plan.limit_bytes()));
     }
 
     /// Whether the limits on history should fall to those of the current plan, in a store with this usage.
@@ -83,7 +129,9 @@ impl Sizing {
 
     /// The size at which the replica refuses puts.
     pub(crate) fn quota_bytes(&self) -> u64 {
-        self.quota_of(self.plan)
+        let before_bytes = self.history_plan.limit_bytes();
+        let has_fallen = self.plan.limit_bytes() < before_bytes - before_bytes / NOTICED_PARTS;
+        self.quota_of(if has_fallen { self.plan } else { self.history_plan })
     }
 
     /// Whether puts are refused before the history is compacted for them.
@@ -93,14 +141,11 @@ impl Sizing {
 
     pub(crate) fn bounds(&self) -> MemoryBounds {
         let plan = self.plan.shared_among(self.replicas);
-        // The quotas of data groups change as replicas come and go, and their leaders ask for them.
-        let advertised = |quota_bytes| if self.is_sharded { u64::MAX } else { quota_bytes };
-        let fit = Fit {
-            quota_bytes: advertised(self.quota_bytes()),
-            history_memory_bytes: self.history_plan.limit_bytes(),
-        };
+        let fit =
+            Fit { quota_bytes: self.quota_bytes(), history_memory_bytes: self.history_plan.limit_bytes() };
         let capacity = Capacity {
-            quota_bytes: advertised(self.quota_of(self.history_plan)),
+            // The quotas of data groups change as replicas come and go, which must not cost history.
+            quota_bytes: if self.is_sharded { u64::MAX } else { self.quota_of(self.history_plan) },
             entry: plan.entry_limits(),
             fit: Some(fit),
         };
@@ -156,10 +201,7 @@ mod tests {
     }
 
     fn usage(live: u64, history: u64) -> Usage {
-        let mut usage = Usage::default();
-        usage.live_bytes = live * MIB;
-        usage.history_bytes = history * MIB;
-        usage
+        Usage { live_bytes: live * MIB, history_bytes: history * MIB }
     }
 
     #[test]
@@ -186,6 +228,38 @@ mod tests {
             Sizing { quota: QuotaRule::InMemory(Some(50 * MIB)), ..fallen(Some(Keep::Revisions(9))) };
         assert!(!sizing.holds_history());
         assert_eq!(sizing.bounds().retention.bytes, Some((50 * MIB, 50 * MIB)));
+    }
+
+    #[test]
+    fn a_new_member_inherits_the_limits_on_history() {
+        let other = fallen(Some(Keep::Revisions(9)));
+        let mut new = Sizing { history_plan: NOT_INHERITED, ..other };
+        let also_new = new.bounds().capacity;
+        assert!(new.must_inherit());
+        new.inherit([other.bounds().capacity, also_new].into_iter().flatten());
+        assert_eq!((new.bounds(), new.must_inherit()), (other.bounds(), false));
+        new.inherit(also_new.into_iter());
+        assert_eq!(new.history_plan, new.plan);
+    }
+
+    #[test]
+    fn a_slight_fall_changes_nothing() {
+        let mut sizing = fallen(Some(Keep::Revisions(9)));
+        sizing.follow(MemoryPlan::new(1199 * MIB));
+        assert_eq!((sizing.quota_bytes(), sizing.holds_history()), (400 * MIB, false));
+    }
+
+    #[test]
+    fn the_capacity_of_release_0_1_3_tells_its_limit() {
+        let implied = |limit: u64, quota: QuotaRule| {
+            let plan = MemoryPlan::new(limit * MIB);
+            let capacity = Capacity { quota_bytes: quota.bytes(plan), entry: plan.entry_limits(), fit: None };
+            implied_limit_bytes(capacity, quota) / MIB
+        };
+        assert_eq!(implied(60_000, QuotaRule::InMemory(None)), 60_000);
+        assert_eq!(implied(60_000, QuotaRule::InMemory(Some(u64::MAX))), 60_000);
+        assert_eq!(implied(3000, QuotaRule::Fixed(u64::MAX)), 3000);
+        assert_eq!(implied(150, QuotaRule::InMemory(None)), 150);
     }
 
     #[test]

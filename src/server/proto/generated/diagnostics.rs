@@ -150,6 +150,8 @@ pub struct Problems {
     pub short_memory_bytes: ::core::option::Option<u64>,
     #[prost(bool, tag = "43")]
     pub holds_history: bool,
+    #[prost(uint64, optional, tag = "44")]
+    pub reached_leases_max: ::core::option::Option<u64>,
 }
 #[derive(serde::Serialize, Clone, PartialEq, ::prost::Message)]
 pub struct BackupStatus {

@@ -1,6 +1,6 @@
 //! A member's budgets follow from its memory limit, and the smallest member's limits hold for the whole cluster.
 
-use dkv::api::messages::DeleteRangeRequest;
+use dkv::api::messages::{DeleteRangeRequest, RangeRequest};
 use tonic::Code;
 
 use crate::kit::grpc::{ask, assert_refused};
@@ -104,4 +104,47 @@ async fn a_delete_that_the_smallest_member_cannot_hold_is_refused() {
     ask(&channel, "KV/DeleteRange", &delete("k/a/", "k/a0")).await.expect("the delete is within the limit");
     // The read waits until the small member has applied the delete.
     assert_eq!(small.request(&["get", "k/", "--prefix", "--count-only"]), "1\n");
+}
+
+#[tokio::test]
+#[ignore = "gate"]
+async fn the_smallest_quota_stops_puts_for_a_data_group() {
+    let cluster = Cluster::new("smallest-replica");
+    let large: &[&str] = &["--shards=1"];
+    let [large, _other, _small] =
+        cluster.start_steady_members([large, large, &["--shards=1", "--quota-backend-bytes=4000000"]]);
+    let channel = large.connect().await;
+    for accepted in 0.. {
+        match ask(&channel, "KV/Put", &put(&format!("k/{accepted}"), 100_000)).await {
+            Ok(_) => assert!(accepted <= 42, "the larger member accepts more than the smaller one holds"),
+            Err(refusal) => {
+                assert!(
+                    accepted >= 38 && refusal.message().contains("space exceeded"),
+                    "{accepted}: {refusal}"
+                );
+                return;
+            }
+        }
+    }
+}
+
+#[tokio::test]
+#[ignore = "gate"]
+async fn a_smaller_member_that_joins_compacts_no_history() {
+    let cluster = Cluster::new("smaller-joiner");
+    let [large, _other, replaced] = cluster.start_steady_members([&["--auto-compaction-retention=1h"]; 3]);
+    let channel = large.connect().await;
+    for _ in 0..50 {
+        ask(&channel, "KV/Put", &put("k", 1_000_000)).await.expect("the store has space");
+    }
+    drop(replaced);
+    std::fs::remove_dir_all(cluster.directory(2)).expect("the directory exists");
+    let flags = ["--replace", "--auto-compaction-retention=1h", "--memory-limit=128MiB"];
+    let small = cluster.try_start_member(2, &[0, 1, 2], &flags).expect("the member starts").ready();
+    eventually("the smaller quota", || large.doctor().contains("a smaller member allows only 42.7 MiB"));
+    eventually("the advice", || small.doctor().contains("dkv compacts no history for that"));
+    let refusal = ask(&channel, "KV/Put", &put("k", 1)).await;
+    assert_refused(refusal, Code::ResourceExhausted, "database space exceeded");
+    let oldest = RangeRequest { key: "k".into(), revision: 2, ..RangeRequest::default() };
+    ask(&channel, "KV/Range", &oldest).await.expect("the revision is not compacted");
 }

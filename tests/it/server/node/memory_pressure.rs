@@ -122,6 +122,9 @@ async fn a_limit_that_falls_refuses_puts_and_keeps_the_history() {
     assert_eq!(put_until_full(&member).await, 0);
     assert_history_is_whole(&member).await;
 
+    let compaction = txn([Request::Put(put("compact_rev_key", 2))]);
+    ask(&member.connect().await, "KV/Txn", &compaction).await.expect("Kubernetes can compact");
+
     // Once the operator has compacted, the history gives way again, so the store never fills.
     member.request(&["compact", "65"]);
     eventually("space", || member.succeeds(&["put", "k", "v"]));

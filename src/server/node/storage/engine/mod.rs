@@ -41,6 +41,7 @@ pub(crate) mod start;
 mod store;
 mod stored;
 mod stores;
+mod sweep;
 mod versions;
 mod writer;
 
@@ -54,4 +55,5 @@ pub use self::shared::SharedEngine;
 pub(crate) use self::store::{Store, Write};
 pub use self::stored::StoredEngine;
 pub(crate) use self::stores::Stores;
+pub(crate) use self::sweep::sweep_ahead;
 pub(crate) use self::writer::Writer;

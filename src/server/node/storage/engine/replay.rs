@@ -2,8 +2,10 @@
 
 use std::sync::Arc;
 
+use super::sweep_ahead;
 use super::{SharedEngine, StoredEngine, Stores, Writer, start};
 use crate::core::apply::{Flushable, replay};
+use crate::core::codec::kv::ApplyError;
 use crate::core::host::metadata::Roster;
 use crate::core::raft::{Bytes, Durable, EntryId};
 use crate::core::state_machine::StateMachine;
@@ -21,6 +23,9 @@ pub(crate) struct Replayed {
     pub(crate) roster: Roster,
 }
 
+/// A start frees compacted history whenever it has replayed so many changes.
+const SWEPT_AFTER_CHANGES: u64 = 64;
+
 /// Opens the configured engine, and applies the entries of the log up to `applied`.
 ///
 /// # Errors
@@ -33,7 +38,14 @@ pub(crate) fn replay_log(
 ) -> Result<Replayed, ServerError> {
     let StoredEngine { engine, mut writer, .. } = start::open(stores, log, quota_bytes)?;
     let mut store = StateMachine::open(engine);
-    let roster = replay(&mut store, log, applied, |engine| -> Result<(), ServerError> {
+    let mut swept_at = store.engine().changed.count();
+    let roster = replay(&mut store, log, applied, |machine| -> Result<(), ServerError> {
+        let changes = machine.engine().changed.count() - swept_at;
+        if changes >= SWEPT_AFTER_CHANGES {
+            sweep_ahead(machine, changes).map_err(ApplyError::Engine)?;
+            swept_at += changes;
+        }
+        let engine = machine.engine_mut();
         // The flush thread does not run yet.
         if let Some(writer) = &mut writer
             && flushes_during_replay(engine, stores)

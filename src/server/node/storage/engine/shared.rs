@@ -52,6 +52,12 @@ pub(crate) struct ChangedKeys {
     pub(crate) deletes: u64,
 }
 
+impl ChangedKeys {
+    pub(crate) fn count(&self) -> u64 {
+        self.puts + self.deletes
+    }
+}
+
 /// The changes since the previous flush, and the head after them.
 pub struct Flush {
     pub(super) layer: Layer,
