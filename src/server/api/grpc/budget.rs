@@ -54,6 +54,9 @@ const OWN_REQUEST_BYTES: usize = 4 << 10;
 /// The calls of a member that is short of memory, apart from urgent ones.
 const SHORT_CALLS: usize = 64;
 
+/// So many calls crowd a member with any amount of memory.
+const CROWDING_CALLS_MAX: usize = 16_384;
+
 /// The tasks and the queues of an idle stream. A waiting lock takes about as much.
 pub(crate) const STREAM_BYTES: u64 = 16 << 10;
 
@@ -133,6 +136,11 @@ impl Default for Budget {
     }
 }
 
+/// The calls at which a member is crowded. A renewal waits for those that have come before it.
+fn crowding_calls(plan: MemoryPlan) -> usize {
+    (plan.calls() / 8).min(CROWDING_CALLS_MAX)
+}
+
 /// The sizes of a budget's [pools](Budget::pools).
 fn pool_sizes(limits: MemoryLimits) -> [usize; 6] {
     let MemoryLimits { request_bytes, reserved_bytes, streams, .. } = limits;
@@ -199,7 +207,7 @@ impl Budget {
         for (pool, size) in self.pools().into_iter().zip(pool_sizes(self.limits())) {
             pool.resize(size);
         }
-        let has_many_calls = self.calls.load(Ordering::Relaxed) >= plan.calls() / 2;
+        let has_many_calls = self.calls.load(Ordering::Relaxed) >= crowding_calls(plan);
         let is_pressed = self.memory.latest().pressure > Pressure::None;
         let was_crowded = self.was_crowded.swap(false, Ordering::Relaxed);
         self.crowd.is_crowded.store(has_many_calls || is_pressed || was_crowded, Ordering::Relaxed);
@@ -380,8 +388,9 @@ impl Share {
         if own_calls < OWN_CALLS || calls < SHORT_CALLS {
             return Ok(place);
         }
-        let calls_max = budget.plan().calls();
-        if calls >= calls_max / 2 {
+        let plan = budget.plan();
+        let calls_max = plan.calls();
+        if calls >= crowding_calls(plan) {
             budget.note_crowd();
         }
         if calls >= calls_max {

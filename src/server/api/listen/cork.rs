@@ -7,8 +7,8 @@
 //! number of bytes.
 //!
 //! A thread runs its tasks in the order in which they woke. With hundreds of busy connections, each step of a renewal would
-//! wait for a turn of them all. So at a [crowded](Buffers::is_crowded) member, a connection reads only a few bytes by
-//! itself. For more it needs its thread's *ticket*, which one connection has at a time.
+//! wait for a turn of them all. So a connection that has used up its turn needs its thread's *ticket* for the next one, and
+//! one connection has that at a time. At a [crowded](Buffers::is_crowded) member the turns are short.
 
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
@@ -125,9 +125,9 @@ impl Buffered {
     fn begin_turn(&mut self, has_ticket: bool, is_queued: bool) {
         self.is_cut_short = false;
         self.turn_bytes = match self.buffers.is_crowded() {
+            _ if is_queued => 0,
             false => TURN_BYTES,
             true if has_ticket => TICKET_TURN_BYTES,
-            true if is_queued => 0,
             true => FREE_TURN_BYTES,
         };
         self.buffers.note_turn();
@@ -227,9 +227,8 @@ impl Corked {
 
             let polled = connection.as_mut().poll(context).map(Some);
             let mut buffered = self.lock();
-            let is_crowded = buffered.buffers.is_crowded();
-            if buffered.is_cut_short && (queued.is_none() || !is_crowded) {
-                queued = is_crowded.then(queue_for_ticket);
+            if buffered.is_cut_short && queued.is_none() {
+                queued = Some(queue_for_ticket());
                 // The other ready connections must find the ticket taken, or none would wait. It is kept only until the
                 // poll that this wakes, so a connection that no longer reads cannot hold up the others.
                 used_ticket = ticket;
