@@ -20,7 +20,8 @@ KEY = b"polite"
 class PoliteClient:
     """It has a thread of its own, so that a busy load does not delay it. It knows no other member."""
 
-    def __init__(self, address: Address, lease: int) -> None:
+    def __init__(self, address: Address, lease: int, credentials: dict[str, str]) -> None:
+        self._credentials = credentials
         self.longest_gap_seconds = 0.0
         self.has_expired = False
         self.client = Client(address)
@@ -49,7 +50,7 @@ class PoliteClient:
     async def _renew(self) -> None:
         while True:
             connection = await self.client.connection()
-            call = connection.start(messages.KEEP_ALIVE)
+            call = connection.start(messages.KEEP_ALIVE, **self._credentials)
             call.receiver = self._on_reply
             while not call.ended.is_set():
                 connection.send(call, framed(messages.field(1, self._lease)))

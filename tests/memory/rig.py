@@ -103,7 +103,7 @@ class Rig:
         await trial.catch_up()
         lease = messages.number(await trial.peer.call(messages.GRANT, messages.grant(polite.LEASE_SECONDS)), 2)
         await trial.peer.call(messages.PUT, messages.put(polite.KEY, b"", lease))
-        client = PoliteClient(trial.cluster.member, lease)
+        client = PoliteClient(trial.cluster.member, lease, trial.credentials)
         try:
             await load.run(trial)
             trial.disconnect()

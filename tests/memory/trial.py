@@ -36,6 +36,8 @@ class Trial:
         self.outcomes: collections.Counter[Outcome] = collections.Counter()
         self.errors: collections.Counter[str] = collections.Counter()
         self.notes: list[str] = []
+        # The headers with which the polite client opens its next stream.
+        self.credentials: dict[str, str] = {}
         self.is_together = False
         self._wires: list[Wire] = []
         self._connecting = asyncio.Semaphore(CONNECTING_MAX)

@@ -20,6 +20,7 @@ async def logins(trial: Trial) -> None:
     await trial.peer.call(AUTH + "UserGrantRole", field(1, b"root") + field(2, b"root"))
     await trial.peer.call(AUTH + "AuthEnable", b"")
     token = messages.string(await trial.peer.call(AUTH + "Authenticate", ROOT_LOGIN), 2).decode()
+    trial.credentials["token"] = token
     await trial.member.call(messages.RANGE, messages.key(b"none"), token=token)
 
     opened = await trial.connect(400)
@@ -35,3 +36,4 @@ async def logins(trial: Trial) -> None:
     trial.require(any("too many" in call.error or call.outcome is Outcome.CLOSED for call in calls), "the queue was full")
     trial.disconnect()
     await trial.peer.call(AUTH + "AuthDisable", b"", token=token)
+    trial.credentials.clear()
