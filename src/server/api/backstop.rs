@@ -13,7 +13,8 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 use std::{io, thread};
 
-use super::grpc::budget::{Budget, STREAM_BYTES, Share};
+use super::grpc::admission::STREAM_BYTES;
+use super::grpc::budget::{Budget, Share};
 use super::router::Router;
 use crate::server::node::quota::{Assessment, Estimate, MemoryPlan, Pressure};
 use crate::server::threads;

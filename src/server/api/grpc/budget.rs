@@ -27,6 +27,7 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use super::Remote;
+use super::admission::{Calls, Lack, are_too_many_streams, is_crowd};
 use super::buffers::{Buffers, Crowd};
 use super::long_reads::{Kept, LongRead, LongReads};
 use crate::server::api::errors;
@@ -47,18 +48,8 @@ const RESERVATION_TIMEOUT: Duration = Duration::from_secs(5);
 /// How many calls of one connection may wait for their rate.
 const CONNECTION_WAITING_CALLS: usize = CONNECTION_STREAMS / 2;
 
-/// The calls of a connection, and the bytes of its requests, that need nothing of the member's budget.
-const OWN_CALLS: usize = 4;
+/// The bytes of a connection's requests that need nothing of the member's budget.
 const OWN_REQUEST_BYTES: usize = 4 << 10;
-
-/// The calls of a member that is short of memory, apart from urgent ones.
-const SHORT_CALLS: usize = 64;
-
-/// So many calls crowd a member with any amount of memory.
-const CROWDING_CALLS_MAX: usize = 16_384;
-
-/// The tasks and the queues of an idle stream. A waiting lock takes about as much.
-pub(crate) const STREAM_BYTES: u64 = 16 << 10;
 
 const MEMBER_TURNS: usize = 8;
 const CONNECTION_TURNS: usize = 2;
@@ -111,7 +102,7 @@ pub(crate) struct Budget {
     calls: AtomicUsize,
     /// A call can make the member crowded, and only [`Budget::follow`] ends that.
     pub(crate) crowd: Arc<Crowd>,
-    /// Whether a call has found the member crowded since then.
+    /// Whether a call has found the member crowded after the latest [`Budget::follow`].
     was_crowded: AtomicBool,
     /// How many requests wait for `reserved_bytes`.
     waiting: AtomicUsize,
@@ -134,11 +125,6 @@ impl Default for Budget {
     fn default() -> Budget {
         Budget::new(MemoryPlan::AMPLE, RequestLimits::DEFAULT, Arc::default())
     }
-}
-
-/// The calls at which a member is crowded. A renewal waits for those that have come before it.
-fn crowding_calls(plan: MemoryPlan) -> usize {
-    (plan.calls() / 8).min(CROWDING_CALLS_MAX)
 }
 
 /// The sizes of a budget's [pools](Budget::pools).
@@ -207,7 +193,7 @@ impl Budget {
         for (pool, size) in self.pools().into_iter().zip(pool_sizes(self.limits())) {
             pool.resize(size);
         }
-        let has_many_calls = self.calls.load(Ordering::Relaxed) >= crowding_calls(plan);
+        let has_many_calls = is_crowd(self.calls.load(Ordering::Relaxed), plan);
         let is_pressed = self.memory.latest().pressure > Pressure::None;
         let was_crowded = self.was_crowded.swap(false, Ordering::Relaxed);
         self.crowd.is_crowded.store(has_many_calls || is_pressed || was_crowded, Ordering::Relaxed);
@@ -382,27 +368,23 @@ impl Share {
     /// A place for a call, if one is free now. `is_urgent` is asked only if places are scarce.
     pub(crate) fn call(self: &Arc<Share>, is_urgent: impl FnOnce() -> bool) -> Result<Place, Status> {
         let budget = &self.member;
-        let own_calls = self.calls.fetch_add(1, Ordering::Relaxed);
-        let calls = budget.calls.fetch_add(1, Ordering::Relaxed);
+        let calls = Calls {
+            of_connection: self.calls.fetch_add(1, Ordering::Relaxed),
+            of_member: budget.calls.fetch_add(1, Ordering::Relaxed),
+        };
         let place = Place(Arc::clone(self));
-        if own_calls < OWN_CALLS || calls < SHORT_CALLS {
+        if calls.are_few() {
             return Ok(place);
         }
         let plan = budget.plan();
-        let calls_max = plan.calls();
-        if calls >= crowding_calls(plan) {
+        if is_crowd(calls.of_member, plan) {
             budget.note_crowd();
         }
-        if calls >= calls_max {
-            return Err(errors::too_many());
+        match calls.lack(plan, budget.memory.is_short(), is_urgent) {
+            None => Ok(place),
+            Some(Lack::Places) => Err(errors::too_many()),
+            Some(Lack::Memory) => Err(budget.refuse_for_memory()),
         }
-        let is_short = budget.memory.is_short();
-        // The last eighth is for urgent calls.
-        let is_scarce = is_short || calls >= calls_max - calls_max / 8;
-        if !is_scarce || is_urgent() {
-            return Ok(place);
-        }
-        Err(if is_short { budget.refuse_for_memory() } else { errors::too_many() })
     }
 
     /// Takes memory for `count` more bytes of a request that holds `before`.
@@ -448,9 +430,7 @@ impl Share {
         let take =
             |slots: &Arc<Semaphore>| Arc::clone(slots).try_acquire_owned().map_err(|_| errors::too_many());
         let _connection = Some(take(&self.streams)?);
-        // The backstop would close a connection for more streams.
-        let is_short = budget.memory.is_short()
-            && budget.streams.used() as u64 * STREAM_BYTES >= budget.plan().pressed_bytes() / 2;
+        let is_short = budget.memory.is_short() && are_too_many_streams(budget.streams.used(), budget.plan());
         let slot = if is_short { Err(errors::too_many()) } else { take(&budget.streams.permits) };
         if slot.is_err() {
             budget.note_crowd();
@@ -639,7 +619,7 @@ mod tests {
             held.1.extend(std::iter::from_fn(|| share.hold(64, 0).ok()));
             held.2.extend(std::iter::from_fn(|| share.stream(true).ok()));
         }
-        assert_eq!((held.0.len(), held.2.len()), (8192 + 7 * OWN_CALLS, 4096 + 6));
+        assert_eq!((held.0.len(), held.2.len()), (8192 + 7 * 4, 4096 + 6));
 
         let polite = Share::of(&budget);
         assert!(polite.call(|| false).is_ok() && polite.hold(100, 0).is_ok() && polite.stream(true).is_ok());

@@ -220,7 +220,10 @@ impl Intake {
             return authorized.and(Err(refusal));
         }
         authorized?;
-        admission::check_memory(&trace.request(), share)?;
+        let budget = &self.budget;
+        if budget.memory.is_short() && admission::is_new_work(&trace.request(), budget.long_reads.count()) {
+            return Err(budget.refuse_for_memory());
+        }
         Ok(decoded)
     }
 

@@ -18,6 +18,7 @@ use crate::core::raft::{Bytes, EntryId, Refusal};
 use crate::core::replica::Failure;
 use crate::core::requests::quota::Verdict;
 use crate::core::state_machine::Proposal;
+use crate::server::node::quota::deletes;
 use crate::server::node::storage::engine::SharedEngine;
 
 /// How often a put that waits for a compaction looks at the store.
@@ -127,24 +128,16 @@ impl Client {
         self.config.quota.decide(view.usage(), view.position().revision, || meta(view).compacted)
     }
 
-    /// Gives the delete of a range its turn, if the store is in memory and at least half full. The turn lasts until the
-    /// result is dropped.
-    ///
-    /// A deleted key takes more memory than a live one, until the leader has compacted it. So such deletes go one at a time,
-    /// and wait while the history of earlier ones exceeds the quota.
+    /// Gives the delete of a range its turn, if it [needs one](deletes). The turn lasts until the result is dropped.
     pub(crate) async fn pace_delete(&self) -> Result<Option<MutexGuard<'_, ()>>, Failure> {
-        let limit_bytes = self.cluster_quota_bytes();
-        if self.config.engine.is_on_disk() || self.latest().size_bytes() < limit_bytes / 2 {
+        let quota = &self.config.quota;
+        if self.config.engine.is_on_disk() || !deletes::take_turns(quota.current(), self.latest().usage()) {
             return Ok(None);
         }
         let patience = self.config.timeouts.patience;
         let turn = timeout(patience, self.config.range_deletes.lock()).await;
         let turn = turn.map_err(|_| Failure::Refused(Refusal::Busy))?;
-        let must_wait = || {
-            let usage = self.latest().usage();
-            let is_over = usage.total_bytes() > limit_bytes && usage.history_bytes > limit_bytes / 16;
-            is_over && self.config.quota.current().compacts_history
-        };
+        let must_wait = || deletes::await_compaction(quota.current(), self.latest().usage());
         // If no compaction comes, only a delete can help.
         let deadline = Instant::now() + patience / 2;
         while must_wait() && Instant::now() < deadline {

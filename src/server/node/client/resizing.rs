@@ -74,7 +74,7 @@ impl Client {
             next_tick(self.poll_interval(POLL_INTERVAL)).await;
             let fitting_bytes = self.fitting_cache_bytes(u64::MAX);
             let has_fallen = self.memory().cache_bytes() < planned_bytes;
-            // A rewrite is expensive, and the plan has room for a cache of twice its size.
+            // A rewrite is expensive, and the plan allows for two caches of the fitting size.
             if !has_fallen || self.cache_bytes() <= 2 * fitting_bytes {
                 continue;
             }

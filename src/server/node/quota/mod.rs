@@ -14,9 +14,11 @@
 //! | `memory` | the current limit of a member, and its latest measurement |
 //! | `plan` | divides a limit into budgets |
 //! | `sizing` | derives the limits of a replica from the plan |
+//! | `deletes` | decides when the delete of a range waits |
 //! | `pressure` | decides how close the member is to its limit |
 
 mod cgroup;
+pub(crate) mod deletes;
 mod memory;
 mod plan;
 mod pressure;

@@ -92,7 +92,7 @@ impl Assessment {
         assessment.heed(limit_bytes.saturating_sub(used_bytes), margin_bytes(limit_bytes));
         for group in &reading.groups {
             let free_bytes = group.limit_bytes.saturating_sub(group.charged_bytes);
-            // A large ancestor that is nearly full has room for this member until less than its margin is left.
+            // The margin is the member's own, or a large ancestor would press it while much is still free.
             assessment.heed(free_bytes, margin_bytes(limit_bytes.min(group.limit_bytes)));
         }
         if let Some(Machine { available_bytes, .. }) = reading.machine {
