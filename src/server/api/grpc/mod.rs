@@ -150,12 +150,14 @@ impl Intake {
         let call = Call::begin(&self.calls, &request, false);
         let begun = call.run(async {
             let (message, _held) = self.read_in_time(request.into_body(), &share, &call.trace).await?;
-            let reservation = share.reserve(STREAM_BYTES.min(share.limits().write_reply_bytes())).await?;
+            let reserved_bytes = STREAM_BYTES.min(share.limits().write_reply_bytes());
+            let place = share.backup_place(reserved_bytes).await?;
+            let reservation = share.reserve(reserved_bytes).await?;
             // The wait for the memory may have been long, and `begin` takes its view now.
             caller::admit().await?;
-            Ok((reservation, begin(message)?))
+            Ok((place, reservation, begin(message)?))
         });
-        let (reservation, produce) = match begun.await {
+        let (place, reservation, produce) = match begun.await {
             Ok(begun) => begun,
             Err(status) => return refused(call, status),
         };
@@ -169,6 +171,7 @@ impl Intake {
             });
             // A walk that stops because a message was not sent does not report why.
             let outcome = outcome.map_err(|error| caller::recheck().err().unwrap_or(error));
+            drop(place);
             runtime.spawn(sender.end(outcome));
         }));
         answered(body)

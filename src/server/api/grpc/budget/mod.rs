@@ -79,6 +79,8 @@ pub(crate) struct Budget {
     line_bytes: Pool,
     pieces: Pool,
     reserved_bytes: Pool,
+    /// The part of `reserved_bytes` that backups may have.
+    backup_bytes: Pool,
     streams: Pool,
     turns: Arc<Semaphore>,
     reads: Arc<Semaphore>,
@@ -111,7 +113,7 @@ impl Default for Budget {
 }
 
 /// The sizes of a budget's [pools](Budget::pools).
-fn pool_sizes(limits: MemoryLimits) -> [usize; 6] {
+fn pool_sizes(limits: MemoryLimits) -> [usize; 7] {
     let MemoryLimits { request_bytes, reserved_bytes, streams, .. } = limits;
     [
         request_bytes,
@@ -119,6 +121,7 @@ fn pool_sizes(limits: MemoryLimits) -> [usize; 6] {
         reserved_bytes,
         reserved_bytes / 4 / PIECE_BYTES,
         reserved_bytes,
+        reserved_bytes / 4 * 3,
         streams,
     ]
 }
@@ -126,13 +129,15 @@ fn pool_sizes(limits: MemoryLimits) -> [usize; 6] {
 impl Budget {
     pub(crate) fn new(plan: MemoryPlan, requests: RequestLimits, memory: Arc<Memory>) -> Budget {
         let sizes = pool_sizes(MemoryLimits::new(plan, requests));
-        let [request_bytes, small_bytes, line_bytes, pieces, reserved_bytes, streams] = sizes.map(Pool::new);
+        let [request_bytes, small_bytes, line_bytes, pieces, reserved_bytes, backup_bytes, streams] =
+            sizes.map(Pool::new);
         Budget {
             request_bytes,
             small_bytes,
             line_bytes,
             pieces,
             reserved_bytes,
+            backup_bytes,
             streams,
             turns: semaphore(MEMBER_TURNS),
             reads: semaphore(MEMBER_READS),
@@ -151,13 +156,14 @@ impl Budget {
         }
     }
 
-    fn pools(&self) -> [&Pool; 6] {
+    fn pools(&self) -> [&Pool; 7] {
         [
             &self.request_bytes,
             &self.small_bytes,
             &self.line_bytes,
             &self.pieces,
             &self.reserved_bytes,
+            &self.backup_bytes,
             &self.streams,
         ]
     }

@@ -272,6 +272,14 @@ impl Share {
         timeout(RESERVATION_TIMEOUT, reserve).await.map_err(|_| errors::too_many())
     }
 
+    /// Waits until a backup may reserve so much. Backups last for minutes, so they must leave some memory to other replies.
+    pub(crate) async fn backup_place(&self, bytes: usize) -> Result<Permit, Status> {
+        let _waiting = Waiting::new(&self.member.waiting);
+        let place =
+            timeout(RESERVATION_TIMEOUT, acquire(&self.member.backup_bytes.permits, bytes as u32)).await;
+        Ok(Permit { _connection: None, _member: Some(place.map_err(|_| errors::too_many())?) })
+    }
+
     /// Whether a request waits for memory that other replies have reserved.
     pub(crate) fn is_contended(&self) -> bool {
         self.member.waiting.load(Ordering::Relaxed) > 0
@@ -415,6 +423,19 @@ mod tests {
         assert_eq!(share.free_bytes(), 8 << 20);
         budget.follow(MemoryPlan::AMPLE);
         assert_eq!(share.free_bytes(), 256 << 20);
+    }
+
+    #[tokio::test]
+    async fn backups_leave_memory_for_other_replies() {
+        let share = Share::of(&small_budget());
+        let bytes = share.limits().write_reply_bytes();
+        let mut context = Context::from_waker(Waker::noop());
+        let next = || match pin!(share.backup_place(bytes)).poll(&mut context) {
+            Poll::Ready(place) => place.ok(),
+            Poll::Pending => None,
+        };
+        let places = Vec::from_iter(std::iter::from_fn(next));
+        assert_eq!(places.len() * bytes, share.limits().reserved_bytes / 4 * 3);
     }
 
     #[tokio::test]
