@@ -58,14 +58,9 @@ impl KvService {
         share: Arc<Share>,
     ) -> Result<Reply, Status> {
         routing.is_serializable = matches!(&request, Request::Txn(txn) if translate::is_serializable(txn));
-        let is_paced = deletes_range(&request);
         let (op, step) = translate::operation(request, self.txn_ops)?;
         if let Op::Txn(txn) = &op {
             txn.check_within(self.txn_ops).map_err(errors::refused)?;
-        }
-        let mut _turn = None;
-        if is_paced {
-            _turn = Box::pin(self.member.client.pace_delete()).await.map_err(errors::failed)?;
         }
         self.backend.execute(op, &routing, &share, encoder(step)).await
     }
@@ -77,18 +72,6 @@ impl KvService {
     ) -> Result<CompactionResponse, Status> {
         let revision = self.backend.compact(&request, &routing).await?;
         Ok(CompactionResponse { header: Some(self.member.header(revision)) })
-    }
-}
-
-/// Whether any branch of a request deletes a range of keys.
-fn deletes_range(request: &Request) -> bool {
-    match request {
-        Request::DeleteRange(delete) => !delete.range_end.is_empty(),
-        Request::Txn(txn) => {
-            let mut requests = txn.success.iter().chain(&txn.failure).filter_map(|op| op.request.as_ref());
-            requests.any(deletes_range)
-        }
-        Request::Range(_) | Request::Put(_) => false,
     }
 }
 

@@ -79,7 +79,7 @@ pub(super) struct Config {
     pub(super) quota: Arc<Quota>,
     pub(super) memory: Arc<Memory>,
     pub(super) has_default_cache: bool,
-    /// See [`Client::pace_delete`].
+    /// See [`Client::delete_turn`].
     pub(super) range_deletes: tokio::sync::Mutex<()>,
 }
 

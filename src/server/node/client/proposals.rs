@@ -128,22 +128,25 @@ impl Client {
         self.config.quota.decide(view.usage(), view.position().revision, || meta(view).compacted)
     }
 
-    /// Gives the delete of a range its turn, if it [needs one](deletes). The turn lasts until the result is dropped.
-    pub(crate) async fn pace_delete(&self) -> Result<Option<MutexGuard<'_, ()>>, Failure> {
+    /// The most keys that a delete may have without a [turn](deletes).
+    pub(crate) fn small_delete_keys(&self) -> u64 {
+        let is_in_memory = !self.config.engine.is_on_disk();
+        deletes::small_keys(self.config.quota.current(), self.latest().usage(), is_in_memory)
+    }
+
+    /// Waits for the turn of a larger delete. The turn lasts until the result is dropped.
+    pub(crate) async fn delete_turn(&self) -> Result<MutexGuard<'_, ()>, Failure> {
         let quota = &self.config.quota;
-        if self.config.engine.is_on_disk() || !deletes::take_turns(quota.current(), self.latest().usage()) {
-            return Ok(None);
-        }
         let patience = self.config.timeouts.patience;
         let turn = timeout(patience, self.config.range_deletes.lock()).await;
         let turn = turn.map_err(|_| Failure::Refused(Refusal::Busy))?;
         let must_wait = || deletes::await_compaction(quota.current(), self.latest().usage());
         // If no compaction comes, only a delete can help.
         let deadline = Instant::now() + patience / 2;
-        while must_wait() && Instant::now() < deadline {
+        while !self.config.engine.is_on_disk() && must_wait() && Instant::now() < deadline {
             sleep(QUOTA_POLL).await;
         }
-        Ok(Some(turn))
+        Ok(turn)
     }
 
     /// Waits for another verdict than to wait, for at most the request timeout.

@@ -14,7 +14,7 @@
 //! | `memory` | the current limit of a member, and its latest measurement |
 //! | `plan` | divides a limit into budgets |
 //! | `sizing` | derives the limits of a replica from the plan |
-//! | `deletes` | decides when the delete of a range waits |
+//! | `deletes` | decides which deletes wait for a turn |
 //! | `pressure` | decides how close the member is to its limit |
 
 mod cgroup;

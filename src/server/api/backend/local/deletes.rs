@@ -1,4 +1,7 @@
-//! Limits what one request deletes from a store that has its values in its index, before the request is proposed.
+//! Looks at what a request deletes, before it is proposed.
+//!
+//! A large delete [waits for its turn](crate::server::node::quota::deletes). One from a store that has its values in its index
+//! may be refused.
 //!
 //! Below feature level 3, a store on disk loads every record that an entry deletes or overwrites. It may be much larger
 //! than the memory. From level 3 on, such an entry first has these records converted. That may take as much space as they
@@ -7,14 +10,16 @@
 //! Left out: leases that expire, requests to a member in memory, and keys that other clients write between the check and
 //! the entry.
 
+use tokio::sync::MutexGuard;
 use tonic::Status;
 
 use super::Local;
 use crate::core::kv::KeyRange;
-use crate::core::machine::{IndexRow, Level, Removal, Tables, Usage};
+use crate::core::machine::{IndexRow, Level, Op, Removal, Tables, Txn, Usage, for_each_op};
 use crate::server::api::errors;
 use crate::server::api::grpc::budget::Share;
 use crate::server::api::grpc::walk::Walk;
+use crate::server::node::quota::deletes;
 
 /// The limit while a conversion is paused. Below level 3 it is the size of the cache, if that is more.
 const LIMIT_BYTES_MIN: u64 = 64 << 20;
@@ -25,7 +30,37 @@ fn named_keys(removal: &Removal) -> Option<usize> {
     ranges.iter().all(|keys| matches!(keys, KeyRange::One(_))).then_some(ranges.len())
 }
 
+/// The ranges that any branch of a transaction deletes. Single keys are left out.
+pub(super) fn deleted_ranges(txn: &Txn) -> Vec<KeyRange> {
+    let mut ranges = Vec::new();
+    for_each_op(txn, &mut |op| {
+        if let Op::Delete(delete) = op
+            && !matches!(delete.keys, KeyRange::One(_))
+        {
+            ranges.push(delete.keys.clone());
+        }
+    });
+    ranges
+}
+
 impl Local {
+    /// Waits for the turn of a request that deletes these ranges, if it needs one. Dropping the result ends the turn.
+    pub(super) async fn delete_turn(
+        &self,
+        ranges: Vec<KeyRange>,
+        share: &Share,
+    ) -> Result<Option<MutexGuard<'_, ()>>, Status> {
+        let client = &self.member.client;
+        let small_keys = client.small_delete_keys();
+        let removal = Removal::Ranges(ranges);
+        let is_large =
+            move |view: &Walk<'_>| Ok(removal.exceeds(view, |key, _| deletes::weight(key), small_keys)?);
+        if !share.walk(&client.view(), true, is_large).await? {
+            return Ok(None);
+        }
+        client.delete_turn().await.map(Some).map_err(errors::failed)
+    }
+
     /// Refuses a request that deletes more than a member on disk can hold in memory.
     pub(super) async fn check_deletion(
         &self,

@@ -84,9 +84,14 @@ impl Local {
         encode: impl Encode,
     ) -> Result<Reply, Status> {
         self.check_deletion(|| Removal::Ranges(vec![delete.keys.clone()]), share).await?;
+        let turn = match &delete.keys {
+            KeyRange::One(_) => None,
+            range => Box::pin(self.delete_turn(vec![range.clone()], share)).await?,
+        };
         let reservation = self.reserve_for_write(Footprint::of_delete(&delete), share).await?;
         let (response, stamp) =
             self.member.submit_stamped(&kv::Command::new(kv::Op::Del(delete)).into()).await?;
+        drop(turn);
         let header = self.member.header(response.revision);
         let is_short = response.size_bytes() <= SHORT_BYTES;
         let Outcome::Store(kv::Outcome::Deleted(outcome)) = response.outcome else {
@@ -119,12 +124,15 @@ impl Local {
         }
         self.check_visits(&txn, share).await?;
         self.check_deletion(|| Removal::of_txn(&txn), share).await?;
+        let ranges = deletes::deleted_ranges(&txn);
+        let turn = if ranges.is_empty() { None } else { Box::pin(self.delete_turn(ranges, share)).await? };
         let reservation = self.reserve_for_write(Footprint::of_txn(&txn), share).await?;
         let (response, stamp) = if self.member.client.level() >= Level::HISTORY {
             self.member.submit_stamped(&Command::Txn(txn)).await?
         } else {
             (Box::pin(self.submit_at_level_1(txn, share)).await?, None)
         };
+        drop(turn);
         let header = self.member.header(response.revision);
         let is_short = response.size_bytes() <= SHORT_BYTES;
         let Response { outcome: Outcome::Txn(outcome), .. } = response else {
