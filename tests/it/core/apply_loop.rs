@@ -115,11 +115,15 @@ impl TableEngine for Counting {
     }
 }
 
-/// Records the effects. Loading a snapshot fails.
-struct Trace(Vec<String>);
+/// Records the effects, and may end the batch after one entry. Loading a snapshot fails.
+struct Trace(Vec<String>, Option<Index>);
 
 impl Executor<Counting> for Trace {
     type Error = ApplyError;
+
+    fn ends_batch(&mut self, engine: &Counting) -> bool {
+        self.1 == Some(engine.position().applied.index)
+    }
 
     fn flush(&mut self, last: Index) -> Result<(), ApplyError> {
         self.0.push(format!("flush {}", last.0));
@@ -162,7 +166,11 @@ fn start(flush_bytes: u64) -> ApplyLoop<Counting> {
 }
 
 fn run(apply: &mut ApplyLoop<Counting>) -> String {
-    let mut trace = Trace(Vec::new());
+    run_until(apply, None)
+}
+
+fn run_until(apply: &mut ApplyLoop<Counting>, last: Option<Index>) -> String {
+    let mut trace = Trace(Vec::new(), last);
     let end = match apply.run(&mut trace) {
         Ok(None) => None,
         Ok(Some(Wait::Load)) => Some("load waits"),
@@ -247,4 +255,17 @@ fn a_complete_sweep_is_flushed() {
     run(&mut apply);
     apply.push(ApplyWork::Sweep(Revision(2)));
     assert_eq!(run(&mut apply), "flush 3, publish 3, machine, swept");
+}
+
+#[test]
+fn a_batch_that_the_executor_ends_loses_no_entry_and_no_snapshot() {
+    for (last, first, rest) in [
+        (1, "publish 1, applied 1 with 1", "flush 3, publish 3, applied 3 with 2 responses, file 3"),
+        (3, "publish 3, applied 3 with 3", "flush 3, publish 3, file 3"),
+    ] {
+        let mut apply = start(100);
+        apply.push(entries(1, vec![put(); 3], true));
+        assert_eq!(run_until(&mut apply, Some(Index(last))), format!("{first} responses, entries wait"));
+        assert_eq!(run(&mut apply), rest);
+    }
 }
