@@ -23,6 +23,8 @@ class PoliteClient:
     def __init__(self, address: Address, lease: int, credentials: dict[str, str]) -> None:
         self._credentials = credentials
         self.longest_gap_seconds = 0.0
+        # When that gap ended, to find it in the logs.
+        self.longest_gap_end = time.gmtime()
         self.has_expired = False
         self.client = Client(address)
         self._lease = lease
@@ -64,4 +66,7 @@ class PoliteClient:
         self._renewed = time.monotonic()
 
     def _measure_gap(self) -> None:
-        self.longest_gap_seconds = max(self.longest_gap_seconds, time.monotonic() - self._renewed)
+        gap_seconds = time.monotonic() - self._renewed
+        if gap_seconds > self.longest_gap_seconds:
+            self.longest_gap_seconds = gap_seconds
+            self.longest_gap_end = time.gmtime()

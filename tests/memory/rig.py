@@ -108,6 +108,7 @@ class Rig:
             await load.run(trial)
             trial.disconnect()
             await delete_all(trial, ROOT)
+            await trial.outlast_lag()
             await check_service(trial.cluster)
             has_key = messages.count_of(await trial.peer.call(messages.RANGE, messages.key(polite.KEY)))
         finally:
@@ -117,6 +118,7 @@ class Rig:
             trial.notes.append(f"the polite client connected {client.client.connects} times")
         if not has_key or not client.has_kept_lease():
             result.failures.append(LEASE_LOST)
+            trial.notes.append(time.strftime("the longest gap ended at %H:%M:%S UTC", client.longest_gap_end))
 
     async def _choose_leader(self, cluster: Cluster) -> None:
         clients = [Client(address) for address in cluster.addresses]

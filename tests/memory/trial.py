@@ -63,6 +63,19 @@ class Trial:
         """Returns when the member has applied every write so far."""
         await self.member.call(messages.RANGE, messages.key(b"none"))
 
+    async def outlast_lag(self) -> None:
+        """Returns when the member has applied what its peer has. It may need minutes for what they did in seconds."""
+        goal = await applied_index(self.peer)
+        reached = 0
+        deadline = 0.0
+        while (applied := await applied_index(self.member)) < goal:
+            if applied > reached:
+                reached = applied
+                deadline = time.monotonic() + TIMEOUT_SECONDS
+            if time.monotonic() > deadline:
+                raise Failure(f"the member has applied nothing for {TIMEOUT_SECONDS} s")
+            await asyncio.sleep(1)
+
     async def pace(self) -> None:
         """Returns when the member has worked through its queue. It need not accept the call."""
         connection = await self.member.connection()
@@ -103,6 +116,10 @@ class Trial:
         """Fails a load that has missed its pressure. Together, the loads may crowd each other out."""
         if not has_pressure and not self.is_together:
             raise Failure(f"the load proves nothing, because it is not true that {what}")
+
+
+async def applied_index(client: Client) -> int:
+    return messages.number(await client.call(messages.STATUS, b""), 7)
 
 
 async def until(goal: str, is_reached: Callable[[], object], seconds: int = TIMEOUT_SECONDS) -> None:
