@@ -24,7 +24,8 @@ async def read_slowly(connection: Connection, call: Call) -> None:
 
 async def old_states(trial: Trial) -> None:
     """A list and a backup begin before each round of overwrites."""
-    keys = Keys("overwritten", 100, 400_000)
+    # On disk, each list of larger values reserves memory for one, and that budget would refuse most lists first.
+    keys = Keys("overwritten", 1350, 30_000)
     rounds = math.ceil(FACTOR * shares.OLD_STATE_BYTES / keys.total_bytes)
     opened = await trial.connect(2 * rounds, window=0)
     await write(trial, keys)
