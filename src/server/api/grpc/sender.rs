@@ -142,7 +142,9 @@ impl Sender {
 
     /// Frees the reservation and sends the outcome, which waits until the client reads again or disconnects.
     pub(crate) async fn end(self, outcome: Result<(), Status>) {
-        let Sender { mut channel, call, reservation, read, is_inside_message, .. } = self;
+        let Sender { mut channel, call, reservation, mut read, is_inside_message, .. } = self;
+        // A walk that stops because the member has ended its read does not report why.
+        let outcome = outcome.map_err(|error| read.check().err().unwrap_or(error));
         let status = outcome.err().unwrap_or_else(|| Status::ok(""));
         call.end(Some(&status));
         drop((reservation, read));
