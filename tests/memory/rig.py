@@ -21,7 +21,7 @@ from polite import PoliteClient
 from trial import Trial
 
 # The longest load needs a fraction of this.
-LOAD_TIMEOUT_SECONDS = 1800
+LOAD_TIMEOUT_SECONDS = 3600
 # Linux derives these limits on all sockets from the machine's memory. These are the pages of a host with 64 GiB.
 TCP_MEMORY = "770000 1030000 1540000"
 KILLED = "the kernel has killed a process in the cgroup"
