@@ -54,6 +54,9 @@ const SWEEP_TIME_ON_DISK: Duration = Duration::from_millis(10);
 /// The memory of a changed key beside its bytes: its row, and those of its history.
 const CHANGE_BYTES: u64 = 550;
 
+/// How often a pause for lack of memory looks whether that has ended.
+const SHORTAGE_POLL: Duration = Duration::from_millis(20);
+
 /// Why the thread ends.
 pub(super) enum End {
     Failed(ServerError),
@@ -226,9 +229,16 @@ impl<D: Disk, F: DiskFile> Applier<D, F> {
         // The member cannot refuse what others have taken. A pause lets a snapshot end, which frees the log.
         if self.memory.is_short() {
             let pause = self.memory.latest().pause_after(changed.put_bytes, self.memory.plan().limit_bytes());
-            self.pulse.while_waiting(|| std::thread::sleep(pause));
+            self.pulse.while_waiting(|| self.sleep_while_short(pause));
         }
         Ok(())
+    }
+
+    fn sleep_while_short(&self, pause: Duration) {
+        let begun = Instant::now();
+        while self.memory.is_short() && begun.elapsed() < pause {
+            std::thread::sleep(pause.saturating_sub(begun.elapsed()).min(SHORTAGE_POLL));
+        }
     }
 
     /// Shows the state of the conversion after a batch, and forgets the changes that are counted.
@@ -297,7 +307,8 @@ impl<D: Disk, F: DiskFile> Executor<SharedEngine> for Applier<D, F> {
         // The history of a delete has copies of its keys, which only the size of the store shows.
         let grown_bytes = engine.size_bytes().saturating_sub(self.published_bytes);
         let batch_bytes = written_bytes(engine).max(grown_bytes);
-        self.has_ended_batch = !engine.is_on_disk() && batch_bytes >= self.memory.plan().batch_bytes();
+        let batch_bytes_max = self.memory.plan().batch_bytes(self.memory.is_short());
+        self.has_ended_batch = !engine.is_on_disk() && batch_bytes >= batch_bytes_max;
         self.has_ended_batch
     }
 

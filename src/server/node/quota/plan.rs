@@ -108,8 +108,9 @@ impl MemoryPlan {
     }
 
     /// The changes after which a store in memory ends a batch of entries, so that it can free what they replace.
-    pub(crate) fn batch_bytes(self) -> u64 {
-        self.part(32, u64::MAX)
+    /// A member that `is_short` of memory pauses after each batch, so its batches are small.
+    pub(crate) fn batch_bytes(self, is_short: bool) -> u64 {
+        self.part(if is_short { 512 } else { 32 }, u64::MAX)
     }
 
     /// The forwarded writes and their responses in one queue to a peer.

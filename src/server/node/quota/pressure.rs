@@ -25,9 +25,13 @@ const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// A member that is short of memory applies writes at a rate that would fill its free memory in this time. The rate is
-/// never lower than one that would fill its whole limit in the second time.
-const FILL_SECONDS: u64 = 8;
-const SLOWEST_FILL_SECONDS: u64 = 256;
+/// never lower than one that would fill its whole limit in the second time. A write takes its size twice until the next
+/// snapshot, in the log and in the store.
+const FILL_SECONDS: u64 = 16;
+const SLOWEST_FILL_SECONDS: u64 = 512;
+
+/// The longest wait after one batch of writes. It covers the largest default request at the slowest rate of 256 MiB.
+const WRITE_PAUSE_MAX: Duration = Duration::from_secs(3);
 
 /// What a member must do about its memory. Each level includes those before it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -113,7 +117,7 @@ impl Assessment {
     pub(crate) fn pause_after(self, written_bytes: u64, limit_bytes: u64) -> Duration {
         let bytes_per_second =
             (self.free_bytes / FILL_SECONDS).max(limit_bytes / SLOWEST_FILL_SECONDS).max(1);
-        Duration::from_millis(written_bytes * 1000 / bytes_per_second).min(PAUSE_MAX)
+        Duration::from_millis(written_bytes * 1000 / bytes_per_second).min(WRITE_PAUSE_MAX)
     }
 
     /// The time until the next measurement.
@@ -162,8 +166,17 @@ mod tests {
             let assessment = Assessment { free_bytes: free << 20, ..Assessment::default() };
             assessment.pause_after(written_bytes, 256 << 20).as_millis()
         };
-        assert_eq!([32, 16, 0].map(|free| pause(free, 1 << 19)), [125, 250, 500]);
-        assert_eq!((pause(0, 100), pause(0, 1 << 30)), (0, 1000));
+        assert_eq!([32, 16, 0].map(|free| pause(free, 1 << 19)), [250, 500, 1000]);
+        assert_eq!((pause(0, 100), pause(0, 1 << 30)), (0, 3000));
+    }
+
+    /// A larger batch would outlast its pause, and so exceed the rate.
+    #[test]
+    fn a_batch_of_a_short_member_is_within_the_longest_pause() {
+        for limit_bytes in [128 << 20, 256 << 20, 64 << 30] {
+            let batch_bytes = super::super::MemoryPlan::new(limit_bytes).batch_bytes(true);
+            assert!(Assessment::default().pause_after(batch_bytes, limit_bytes) < WRITE_PAUSE_MAX);
+        }
     }
 
     #[test]
