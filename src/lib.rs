@@ -115,6 +115,7 @@ pub use self::sim::recording;
 /// What only the models and the tests need. No promise of compatibility covers it.
 #[doc(hidden)]
 pub mod policy {
+    pub use crate::core::health;
     pub use crate::core::requests::*;
     pub use crate::core::storage::*;
     #[cfg(feature = "server")]

@@ -2,6 +2,7 @@
 //!
 //! | module | decides |
 //! |---|---|
+//! | [`health`] | whether a member is healthy, and what an operator should do if it is not |
 //! | [`requests`] | who may call a method, which replica and which view answer it, and whether it is within the limits |
 //! | [`storage`] | what a member starts from, when a store counts as durable, and which files it keeps |
 //! | [`apply`] | in which order entries, flushes, checkpoints and reports reach the state machine |
@@ -23,6 +24,8 @@ pub mod checkpoint;
 pub mod codec;
 #[doc(hidden)]
 pub mod geo;
+#[doc(hidden)]
+pub mod health;
 #[doc(hidden)]
 pub mod host;
 pub mod kv;

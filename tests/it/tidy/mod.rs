@@ -34,7 +34,7 @@ const ARROWS: &[(&str, &str)] = &[
     ("handoff", "host"),
     ("outside", ""),
     ("threads", "outside"),
-    ("tls", "threads"),
+    ("tls", "health threads"),
     ("proto", ""),
     ("http1", "outside"),
     ("raft", ""),
@@ -52,29 +52,30 @@ const ARROWS: &[(&str, &str)] = &[
     ("apply", "raft kv codec machine state_machine host"),
     ("storage", "raft kv codec machine state_machine shard auth takeover checkpoint replica host"),
     ("requests", "raft kv codec machine state_machine shard auth takeover replica host"),
+    ("health", "raft takeover host"),
     ("cluster", "raft kv codec replica"),
     (
         "sim",
-        "raft kv codec machine state_machine shard geo auth checkpoint replica host apply storage requests cluster",
+        "raft kv codec machine state_machine shard geo auth checkpoint replica host apply storage requests health cluster",
     ),
     ("recording", "raft kv codec replica cluster"),
     (
         "node",
-        "raft kv codec machine state_machine shard geo auth takeover checkpoint replica host apply storage requests handoff tls proto http1 threads outside",
+        "raft kv codec machine state_machine shard geo auth takeover checkpoint replica host apply storage requests health handoff tls proto http1 threads outside",
     ),
     (
         "api",
-        "raft kv codec machine state_machine shard geo auth takeover replica storage requests node handoff tls proto http1 client threads outside",
+        "raft kv codec machine state_machine shard geo auth takeover replica storage requests health node handoff tls proto http1 client threads outside",
     ),
     ("client", "kv tls proto"),
-    ("embed", "raft kv machine shard replica storage requests node api proto client tls threads"),
+    ("embed", "raft kv machine shard replica storage requests health node api proto client tls threads"),
     (
         "lab",
-        "embed raft kv codec machine state_machine checkpoint replica host apply cluster sim recording node api tls proto http1 client shard geo auth",
+        "embed raft kv codec machine state_machine checkpoint replica host apply cluster sim recording node api tls proto http1 client shard geo auth health",
     ),
     (
         "cli",
-        "embed raft kv codec machine state_machine checkpoint replica host node api tls proto http1 client shard geo auth takeover threads outside",
+        "embed raft kv codec machine state_machine checkpoint replica host node api tls proto http1 client shard geo auth takeover health threads outside",
     ),
 ];
 
