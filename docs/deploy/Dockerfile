@@ -12,6 +12,10 @@ COPY $TARGETARCH/etcd/usr/bin/etcdctl /usr/local/bin/
 COPY $TARGETARCH/etcd/usr/bin/etcdutl /usr/local/bin/
 COPY $TARGETARCH/etcd/usr/share/doc/etcd-client/copyright /usr/share/doc/etcd/
 COPY $TARGETARCH/etcd/var/lib/dpkg/ /var/lib/dpkg/
+# kubeadm's image has had bash as /bin/sh, and backup scripts call etcdctl through it.
+COPY $TARGETARCH/shell/usr/bin/bash-static /usr/bin/sh
+COPY $TARGETARCH/shell/usr/share/doc/bash-static/ /usr/share/doc/bash-static/
+COPY $TARGETARCH/shell/var/lib/dpkg/ /var/lib/dpkg/
 # Installers copy single programs out of the image, so none is a symbolic link.
 COPY $TARGETARCH/dkv /usr/local/bin/
 COPY $TARGETARCH/dkv /usr/local/bin/etcd
