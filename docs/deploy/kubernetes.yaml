@@ -39,6 +39,20 @@ rules:
     resources: [statefulsets/scale]
     resourceNames: [dkv]
     verbs: [get]
+  # The first pod creates no cluster while older volumes may hold one.
+  - apiGroups: [""]
+    resources: [persistentvolumeclaims]
+    resourceNames:
+      - data-dkv-0
+      - data-dkv-1
+      - data-dkv-2
+      - data-dkv-3
+      - data-dkv-4
+      - data-dkv-5
+      - data-dkv-6
+      - data-dkv-7
+      - data-dkv-8
+    verbs: [get]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
@@ -80,7 +94,10 @@ spec:
   # The first member cannot become ready without the others.
   podManagementPolicy: Parallel
   # One pod at a time. A pod is ready when it votes and has caught up.
-  updateStrategy: { type: RollingUpdate }
+  updateStrategy:
+    type: RollingUpdate
+    # Without a partition, a pod that is deleted during a rollout may return with the previous settings.
+    rollingUpdate: { partition: 0 }
   selector:
     matchLabels: { app.kubernetes.io/name: "dkv" }
   template:
@@ -174,6 +191,10 @@ spec:
             - { name: client, containerPort: 2379 }
             - { name: peer, containerPort: 2380 }
             - { name: metrics, containerPort: 2381 }
+          # The nodes go on sending new connections to a terminating pod for a moment.
+          lifecycle:
+            preStop:
+              sleep: { seconds: 5 }
           # The first start after a restore builds the store, and may take an hour.
           startupProbe:
             httpGet: { path: /livez, port: metrics }

@@ -64,7 +64,7 @@ priorityClassName: ""
 disruptionBudget:
   enabled: true
 
-# Upgrade even if so many pods are down that the restart of another costs the quorum.
+# Upgrade even if the cluster has no quorum, or if so many pods are down that the restart of another costs it.
 allowDowntime: false
 
 # How long a pod that is scaled away keeps serving while the quorum needs it. Any other pod stops within seconds.

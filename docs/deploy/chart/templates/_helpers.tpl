@@ -21,19 +21,40 @@ resources:
 {{- end }}
 
 {{/*
+Not empty if a rollout cannot finish. It waits until the pod that it has replaced is ready, which needs a quorum. The only
+pod of a StatefulSet needs no other.
+*/}}
+{{- define "dkv.lacksQuorum" -}}
+{{- $set := lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name }}
+{{- $replicas := int (dig "spec" "replicas" 0 $set) }}
+{{- $ready := int (dig "status" "readyReplicas" 0 $set) }}
+{{- if and (gt $replicas 1) (gt (int .Values.replicas) 1) (le $ready (int (div $replicas 2))) }}
+{{- printf "%d of %d pods are ready, which is no quorum" $ready $replicas }}
+{{- end }}
+{{- end }}
+
+{{- define "dkv.restartAll" -}}
+kubectl --namespace {{ .Release.Namespace }} delete pod --wait=false --selector app.kubernetes.io/name={{ .Release.Name }}
+{{- end }}
+
+{{/*
 A rollout starts with the last pod, and ignores both the lower pods and the disruption budget. A change of the scale is
 exempt, since it restarts no pod and may be the repair.
 */}}
 {{- define "dkv.requireQuorum" -}}
 {{- $replicas := int .Values.replicas }}
 {{- $set := lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name }}
+{{- if and (eq (int (dig "spec" "replicas" 0 $set)) $replicas) (not .Values.allowDowntime) }}
+{{- with include "dkv.lacksQuorum" . }}
+{{- fail (printf "%s, so a rollout would never finish. If the pods are still starting, wait for them. Otherwise repeat this command with --set allowDowntime=true, and then run: %s" . (include "dkv.restartAll" $)) }}
+{{- end }}
 {{- $ready := int (dig "status" "readyReplicas" 0 $set) }}
-{{- $isBareQuorum := and (lt $ready $replicas) (eq $ready (int (add1 (div $replicas 2)))) }}
-{{- if and $isBareQuorum (eq (int (dig "spec" "replicas" 0 $set)) $replicas) (not .Values.allowDowntime) }}
+{{- if and (lt $ready $replicas) (eq $ready (int (add1 (div $replicas 2)))) }}
 {{- $last := printf "%s-%d" .Release.Name (sub $replicas 1) }}
 {{- range dig "status" "conditions" list (lookup "v1" "Pod" .Release.Namespace $last) }}
 {{- if and (eq .type "Ready") (eq .status "True") }}
 {{- fail (printf "only %d of %d pods are ready, so a restart of %s would cost the quorum: repair the other pods first, or set allowDowntime=true" $ready $replicas $last) }}
+{{- end }}
 {{- end }}
 {{- end }}
 {{- end }}

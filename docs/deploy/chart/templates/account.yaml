@@ -16,6 +16,14 @@ rules:
     resources: [statefulsets/scale]
     resourceNames: [{{ .Release.Name }}]
     verbs: [get]
+  # The first pod creates no cluster while older volumes may hold one.
+  - apiGroups: [""]
+    resources: [persistentvolumeclaims]
+    resourceNames:
+      {{- range until 9 }}
+      - data-{{ $.Release.Name }}-{{ . }}
+      {{- end }}
+    verbs: [get]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding

@@ -17,7 +17,10 @@ spec:
   # The first member cannot become ready without the others.
   podManagementPolicy: Parallel
   # One pod at a time. A pod is ready when it votes and has caught up.
-  updateStrategy: { type: RollingUpdate }
+  updateStrategy:
+    type: RollingUpdate
+    # Without a partition, a pod that is deleted during a rollout may return with the previous settings.
+    rollingUpdate: { partition: 0 }
   selector:
     matchLabels: { {{ include "dkv.selector" . }} }
   template:
@@ -107,6 +110,12 @@ spec:
             - { name: client, containerPort: 2379 }
             - { name: peer, containerPort: 2380 }
             - { name: metrics, containerPort: 2381 }
+          {{- if semverCompare ">=1.30.0-0" .Capabilities.KubeVersion.Version }}
+          # The nodes go on sending new connections to a terminating pod for a moment.
+          lifecycle:
+            preStop:
+              sleep: { seconds: 5 }
+          {{- end }}
           # The first start after a restore builds the store, and may take an hour.
           startupProbe:
             httpGet: { path: /livez, port: metrics }
