@@ -2,11 +2,13 @@
 //!
 //! Left out: rotation of log files.
 
-use std::fmt;
 use std::io::{self, Write};
+use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{env, fmt};
 
+use nix::sys::stat::fstat;
 use serde::Serialize;
 use serde_json::{Map, Value};
 use tracing::field::{Field, Visit};
@@ -28,6 +30,9 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How many bytes of lines may wait for the outputs.
 const BUFFER_BYTES: usize = 1 << 20;
+
+/// The length of the prefix `<N>`, from which the journal takes the priority of a line. See sd-daemon(3).
+const PRIORITY_BYTES: usize = 3;
 
 #[derive(clap::Args, Debug, Clone)]
 pub(super) struct LogOptions {
@@ -107,29 +112,76 @@ impl LogOptions {
     }
 }
 
-fn open(output: &str) -> io::Result<Box<dyn Write + Send>> {
+/// Whether systemd has connected this stream to the journal. A script in between may have redirected it.
+fn is_journal(stream: impl AsFd) -> bool {
+    let Ok(journal) = env::var("JOURNAL_STREAM") else { return false };
+    fstat(stream).is_ok_and(|stream| journal == format!("{}:{}", stream.st_dev, stream.st_ino))
+}
+
+/// The prefix that gives a line this level in the journal.
+fn priority(level: tracing::Level) -> &'static str {
+    match level {
+        tracing::Level::ERROR => "<3>",
+        tracing::Level::WARN => "<4>",
+        tracing::Level::INFO => "<6>",
+        _ => "<7>",
+    }
+}
+
+/// Makes the journal take the next line on standard error for an error. That is for a failure before the logger runs.
+pub(super) fn mark_error_line() {
+    if is_journal(io::stderr()) {
+        drop(io::stderr().write_all(priority(tracing::Level::ERROR).as_bytes()));
+    }
+}
+
+fn open(output: &str) -> io::Result<Sink> {
     Ok(match output {
         // systemd connects standard error to the journal.
-        "stderr" | "default" | "systemd/journal" => Box::new(io::stderr()),
-        "stdout" => Box::new(io::stdout()),
+        "stderr" | "default" | "systemd/journal" => Sink::new(io::stderr()),
+        "stdout" => Sink::new(io::stdout()),
         path => {
             let file = open_to_append(path.as_ref(), 0o666);
-            Box::new(file.map_err(|error| io::Error::new(error.kind(), format!("{path}: {error}")))?)
+            Sink::new(file.map_err(|error| io::Error::new(error.kind(), format!("{path}: {error}")))?)
         }
     })
 }
 
+/// One output. It gets whole lines, each with its priority.
+struct Sink {
+    stream: Box<dyn Write + Send>,
+    is_journal: bool,
+}
+
+impl Sink {
+    fn new(stream: impl Write + AsFd + Send + 'static) -> Sink {
+        Sink { is_journal: is_journal(&stream), stream: Box::new(stream) }
+    }
+
+    fn write_lines(&mut self, lines: &[u8]) -> io::Result<()> {
+        if self.is_journal {
+            return self.stream.write_all(lines);
+        }
+        // A single write keeps the lines apart from those of other processes.
+        let mut plain = Vec::with_capacity(lines.len());
+        for line in lines.split_inclusive(|byte| *byte == b'\n') {
+            plain.extend_from_slice(if line.starts_with(b"<") { &line[PRIORITY_BYTES..] } else { line });
+        }
+        self.stream.write_all(&plain)
+    }
+}
+
 /// Writes to all outputs, even if one of them fails.
-struct Sinks(Vec<Box<dyn Write + Send>>);
+struct Sinks(Vec<Sink>);
 
 impl Write for Sinks {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let outcomes = self.0.iter_mut().map(|sink| sink.write_all(bytes));
+        let outcomes = self.0.iter_mut().map(|sink| sink.write_lines(bytes));
         outcomes.reduce(Result::and).transpose().map(|_| bytes.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.0.iter_mut().try_for_each(Write::flush)
+        self.0.iter_mut().try_for_each(|sink| sink.stream.flush())
     }
 }
 
@@ -151,6 +203,7 @@ where
     ) -> fmt::Result {
         let mut time = String::new();
         SystemTime.format_time(&mut Writer::new(&mut time))?;
+        writer.write_str(priority(*event.metadata().level()))?;
         match self.format {
             Format::Text => {
                 let mut line = format!("{time} {} dkv: {}: ", event.metadata().level(), self.member);

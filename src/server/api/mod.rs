@@ -58,6 +58,7 @@ pub use self::listen::Api;
 pub(crate) use self::listen::connections::serve_on;
 pub use self::listen::connections::{Port, serve};
 pub(crate) use self::listen::sockets::Listener;
+pub(crate) use self::listen::starting::{Reason, StartingPort};
 pub(crate) use self::listen::workers::Workers;
 pub(crate) use self::listen::{Service, floor};
 pub(crate) use self::observe::{Audit, Collector, Observers, Spans};

@@ -161,10 +161,11 @@ fn run(
     let mut has_locked = false;
     // The box keeps a debug build from copying this large future through every frame.
     let serve = Box::pin(async {
-        let start = Server::start(plan, |directory| {
+        let note_lock = |directory| {
             has_locked = true;
             directory
-        });
+        };
+        let start = Server::start(plan, note_lock, watch::Sender::default());
         let server = tokio::select! {
             started = start => started?.with_own_task(),
             _ = &mut stop => return Ok(()),

@@ -17,8 +17,8 @@
 //! | step | modules | what happens |
 //! |---|---|---|
 //! | parse | `config` | Each setting is checked by itself. |
-//! | plan | `plan`, `addresses`, `restart`, `ports` | The settings are checked together, certificates are loaded, and free ports are chosen. |
-//! | listen | `sockets`, `listen` | All sockets are bound. |
+//! | plan | `plan`, `addresses`, `restart`, `ports`, `seeds` | The settings are checked together, certificates are loaded, and free ports are chosen. |
+//! | listen | `sockets`, `listen`, `stage` | All sockets are bound. If the next steps take long, the client ports say why. |
 //! | identify | `directory`, `from_etcd`, `foreign`, `join`, `files` | The data directory is locked, and converted if it is etcd's. The member resumes, bootstraps a cluster or joins one. |
 //! | serve | `server` | The Raft groups and the API start, and run until they stop together. |
 //!
@@ -47,8 +47,10 @@ mod plan;
 mod ports;
 pub(crate) mod recover;
 mod restart;
+mod seeds;
 mod server;
 mod sockets;
+mod stage;
 pub(crate) mod stored_peers;
 mod urls;
 
@@ -59,4 +61,5 @@ pub(crate) use self::error::ServeError;
 pub use self::error::{Error, ErrorKind};
 pub use self::member::Member;
 pub(crate) use self::plan::{KEEP_ENTRIES, Plan};
-pub(crate) use self::server::{Server, Stop};
+pub(crate) use self::server::{Replicas, Server, Stop};
+pub(crate) use self::stage::Stage;

@@ -4,6 +4,7 @@
 //! each group, serves the peers and accepts clients. The member's tasks end with the runtime, and its other threads
 //! end when their queues close.
 
+use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -18,6 +19,7 @@ use super::error::ServeError;
 use super::listen::SocketFile;
 use super::plan::{Plan, TRANSFER_ELECTIONS};
 use super::sockets::{ClientSocket, bind_clients, bind_peers};
+use super::stage::{Stage, answer_with_stage};
 use super::urls::ClientUrl;
 use crate::core::raft::Raft;
 use crate::core::replica::Rules;
@@ -60,6 +62,16 @@ pub(crate) struct Server<R> {
     _expiry_watch: std::sync::mpsc::Sender<()>,
 }
 
+/// What a supervisor needs to follow a running member from another thread.
+#[derive(Clone)]
+pub(crate) struct Replicas {
+    pub(crate) cluster: u64,
+    pub(crate) first: Client,
+    pub(crate) shards: Option<Arc<Shards>>,
+    /// The peer addresses in the settings, by name.
+    pub(crate) addresses: BTreeMap<String, String>,
+}
+
 impl Server<Raft> {
     /// Gives the event loop a task of its own.
     pub(crate) fn with_own_task(self) -> Server<Raft> {
@@ -72,6 +84,7 @@ impl<R: Rules> Server<R> {
     pub(crate) async fn start<D>(
         mut plan: Plan,
         disk: impl FnOnce(Directory) -> D,
+        stage: watch::Sender<Stage>,
     ) -> Result<Server<R>, ServeError>
     where
         D: Disk<File: Send> + Send + Sync + 'static,
@@ -83,7 +96,11 @@ impl<R: Rules> Server<R> {
         let workers = Arc::new(Workers::start(plan.config.api.threads()).map_err(ServeError::Workers)?);
         let peer_listener = bind_peers(&mut plan).await?;
         let sockets = bind_clients(&mut plan).await?;
+        stage.send_replace(Stage::first(&plan));
+        let starting_ports =
+            answer_with_stage(&sockets, stage.subscribe(), &workers).map_err(ServeError::Runtime)?;
         let (directory, tokens) = directory::open(&mut plan, &peer_listener).await?;
+        stage.send_replace(Stage::Loading);
 
         let Plan { settings, extras, links, peers, .. } = &plan;
         let (callers, routed_calls) = mpsc::channel(WAITING_CALLERS_MAX);
@@ -111,6 +128,7 @@ impl<R: Rules> Server<R> {
         forbid_reads_on_this_thread();
         api.start_backstop().map_err(ServeError::Runtime)?;
         api.start_backups(&workers);
+        drop(starting_ports);
         let socket_files = accept_clients(sockets, &api, &workers);
         Ok(Server {
             plan,
@@ -144,6 +162,15 @@ impl<R: Rules> Server<R> {
                 sleep(READY_RETRY).await;
             }
         })
+    }
+
+    pub(crate) fn replicas(&self) -> Replicas {
+        Replicas {
+            cluster: self.plan.settings.identity.cluster,
+            first: self.first_group.client.clone(),
+            shards: self.shards.clone(),
+            addresses: self.plan.settings.addresses.clone(),
+        }
     }
 
     /// What it takes to list and to remove members.

@@ -20,9 +20,13 @@ fn start(serve: &mut Command, directory: &Path) -> Guard {
     socket.set_read_timeout(Some(TIMEOUT)).expect("the timeout is valid");
     let member = Guard::spawn(serve.env("NOTIFY_SOCKET", path));
     let mut message = [0; 64];
-    let length = socket.recv(&mut message).expect("the member reports readiness");
-    assert_eq!(&message[..length], b"READY=1");
-    member
+    // A slow start reports its progress first.
+    loop {
+        let length = socket.recv(&mut message).expect("the member reports readiness");
+        if &message[..length] == b"READY=1" {
+            return member;
+        }
+    }
 }
 
 fn terminate(mut member: Guard) -> ExitStatus {

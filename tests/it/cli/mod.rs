@@ -14,5 +14,6 @@ mod operators;
 mod repair_commands;
 mod restore;
 mod salvage;
+mod service;
 mod settings;
 mod shard_commands;

@@ -1,4 +1,4 @@
-//! Reads the scale of a StatefulSet from Kubernetes' API server. dkv makes no other call there.
+//! Reads the scale of a StatefulSet and its volume claims from Kubernetes' API server. dkv makes no other call there.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -7,6 +7,7 @@ use std::{env, fs, io};
 
 use http::{Request, StatusCode, header};
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
@@ -33,11 +34,37 @@ pub(super) struct Count {
     pub(super) replicas: usize,
 }
 
+/// A PersistentVolumeClaim.
+#[derive(Deserialize)]
+pub(super) struct Claim {
+    metadata: ClaimMetadata,
+    status: ClaimStatus,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct ClaimMetadata {
+    /// In UTC and whole seconds, so the texts sort by time.
+    creation_timestamp: String,
+}
+
+#[derive(Deserialize)]
+struct ClaimStatus {
+    phase: String,
+}
+
+impl Claim {
+    /// Whether this claim has a volume, and was created before `other`.
+    pub(super) fn has_older_volume(&self, other: &Claim) -> bool {
+        self.status.phase == "Bound" && self.metadata.creation_timestamp < other.metadata.creation_timestamp
+    }
+}
+
 #[derive(Debug, thiserror::Error)]
-pub(super) enum ScaleError {
-    /// The StatefulSet or the permission is gone, as after an uninstall.
-    #[error("the API server answered {0}: the pod's service account must be able to get statefulsets/scale")]
-    Denied(StatusCode),
+pub(super) enum ApiError {
+    /// The object or the permission is gone, as after an uninstall.
+    #[error("the API server answered {0}: the pod's service account must be able to get {1}")]
+    Denied(StatusCode, &'static str),
     #[error(transparent)]
     Unavailable(#[from] io::Error),
 }
@@ -57,22 +84,46 @@ impl ApiServer {
         Some(ApiServer { address, account: account.to_owned() })
     }
 
-    pub(super) async fn scale(&self, set: &str) -> Result<Scale, ScaleError> {
-        Boundary::new("Kubernetes' API").call(self.read_scale(set)).await.map_err(io::Error::from)?
+    pub(super) async fn scale(&self, set: &str) -> Result<Scale, ApiError> {
+        self.object("apis/apps/v1", &format!("statefulsets/{set}/scale"), "statefulsets/scale").await
     }
 
-    async fn read_scale(&self, set: &str) -> Result<Scale, ScaleError> {
-        let namespace = self.read("namespace")?;
-        let path = format!("/apis/apps/v1/namespaces/{namespace}/statefulsets/{set}/scale");
-        let response =
-            timeout(REQUEST_TIMEOUT, self.get(&path)).await.unwrap_or_else(|late| Err(late.into()));
+    /// The claim with this name, if it exists.
+    pub(super) async fn claim(&self, name: &str) -> Result<Option<Claim>, ApiError> {
+        match self.object("api/v1", &format!("persistentvolumeclaims/{name}"), "persistentvolumeclaims").await
+        {
+            Err(ApiError::Denied(StatusCode::NOT_FOUND, _)) => Ok(None),
+            claim => claim.map(Some),
+        }
+    }
+
+    /// Reads an object of the pod's namespace. `resource` is what a role calls it.
+    async fn object<T: DeserializeOwned>(
+        &self,
+        group: &str,
+        object: &str,
+        resource: &'static str,
+    ) -> Result<T, ApiError> {
+        let path = format!("/{group}/namespaces/{}/{object}", self.read("namespace")?);
+        Boundary::new("Kubernetes' API")
+            .call(self.read_object(&path, resource))
+            .await
+            .map_err(io::Error::from)?
+    }
+
+    async fn read_object<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        resource: &'static str,
+    ) -> Result<T, ApiError> {
+        let response = timeout(REQUEST_TIMEOUT, self.get(path)).await.unwrap_or_else(|late| Err(late.into()));
         let (status, body) =
             response.map_err(|error| io::Error::other(format!("{}: {error}", self.address)))?;
         match status.as_u16() {
             // The error may quote the answer, so it is cut.
             200 => serde_json::from_slice(&body)
                 .map_err(|error| io::Error::other(format!("{:.300}", error.to_string())).into()),
-            401 | 403 | 404 => Err(ScaleError::Denied(status)),
+            401 | 403 | 404 => Err(ApiError::Denied(status, resource)),
             _ => Err(io::Error::other(format!("the API server answered {status}")).into()),
         }
     }

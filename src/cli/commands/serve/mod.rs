@@ -3,26 +3,30 @@
 mod allocator;
 pub(in crate::cli) mod help;
 mod kubernetes;
+mod rivals;
 mod statefulset;
 
 use std::ffi::OsString;
+use std::fmt::Display;
+use std::future::pending;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::sync::watch;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::timeout;
 
 use self::statefulset::Pod;
 use crate::cli::output::{FAILED, USAGE, escape, fail, print};
-use crate::cli::service::{self, Signals};
+use crate::cli::service::{self, Signals, Systemd};
 use crate::cli::settings::{Program, SettingsError};
 use crate::cli::supervisor::Event;
 use crate::cli::{log, settings};
 use crate::core::raft::Raft;
 use crate::core::replica::Rules;
-use crate::server::embed::{Config, ErrorKind, Plan, ServeError, Server, Stop};
+use crate::server::embed::{Config, ErrorKind, Plan, ServeError, Server, Stage, Stop};
 use crate::server::node::disk::{Directory, Disk};
 use crate::server::node::runtime;
 use crate::server::threads::Supervisor;
@@ -46,6 +50,9 @@ pub(super) struct Arguments {
     /// the replicas, and a removed member discards its data and joins again at its next start
     #[arg(long, value_name = "DIRECTORY")]
     statefulset_account: Option<PathBuf>,
+    /// The exit status of a member that was removed from its cluster, so that a supervisor can leave it stopped
+    #[arg(long, value_name = "STATUS", default_value_t = FAILED)]
+    removed_exit_status: u8,
     /// Exit when standard input closes, and print the startup line on standard output in every log format
     #[arg(long, hide = true)]
     until_input_ends: bool,
@@ -74,34 +81,38 @@ fn serve_as<R: Rules, D>(
 where
     D: Disk<File: Send> + Send + Sync + 'static,
 {
-    let (Arguments { member, log, statefulset_account, until_input_ends, .. }, notices, origins) =
-        match settings::complete(program, flags, std::env::vars_os().collect()) {
-            Ok(completed) => completed,
-            Err(SettingsError::Arguments(error)) => {
-                error.print().ok();
-                return ExitCode::from(USAGE);
-            }
-            Err(error) => return fail(USAGE, &error),
-        };
+    let (
+        Arguments { member, log, statefulset_account, removed_exit_status, until_input_ends, .. },
+        notices,
+        origins,
+    ) = match settings::complete(program, flags, std::env::vars_os().collect()) {
+        Ok(completed) => completed,
+        Err(SettingsError::Arguments(error)) => {
+            log::mark_error_line();
+            error.print().ok();
+            return ExitCode::from(USAGE);
+        }
+        Err(error) => return refuse(USAGE, &error),
+    };
     // A member that replaces etcd must find etcd's directory, and not start empty beside it.
     let member = if program == Program::Etcd { member.with_etcd_directory() } else { member };
     // Making the plan starts the first threads.
     let supervisor = Supervisor::of_process();
     let mut plan = match Plan::new(member) {
         Ok(plan) => plan,
-        Err(error) => return fail(USAGE, &origins.locate(&error)),
+        Err(error) => return refuse(USAGE, &origins.locate(&error)),
     };
     if let Some(error) = notices.refusal_of_new_member.filter(|_| !plan.is_restart()) {
-        return fail(USAGE, &error);
+        return refuse(USAGE, &error);
     }
     let pod = match statefulset_account.map(|account| Pod::new(&account, &plan)).transpose() {
         Ok(pod) => pod,
-        Err(error) => return fail(USAGE, &origins.locate(&error)),
+        Err(error) => return refuse(USAGE, &origins.locate(&error)),
     };
     let logger = match log.install(plan.name()) {
         Ok(logger) => logger,
         Err(error) => {
-            return fail(FAILED, &format_args!("cannot start the logger: {}", origins.locate(&error)));
+            return refuse(FAILED, &format_args!("cannot start the logger: {}", origins.locate(&error)));
         }
     };
     // A supervisor warns once for all its members.
@@ -113,25 +124,31 @@ where
     notices.warnings.iter().chain(&plan.warnings).for_each(|warning| tracing::warn!("{warning}"));
     allocator::disable_huge_pages();
     if let Err(error) = allocator::return_freed_memory() {
-        return fail(FAILED, &format_args!("cannot start the thread that returns freed memory: {error}"));
+        return refuse(FAILED, &format_args!("cannot start the thread that returns freed memory: {error}"));
     }
     let outcome = runtime::new().map_err(ServeError::Runtime).and_then(|runtime| {
         let signals =
             Signals::install(until_input_ends, may_stop(pod.clone()), plan.stop_time(), logger.clone())
                 .map_err(ServeError::Runtime)?;
-        let process =
-            Process { program, signals, pod: pod.clone(), logs_json: log.is_json(), until_input_ends };
+        let stage = watch::Sender::default();
+        let systemd = Systemd::connect(plan.links(), stage.subscribe()).map_err(ServeError::Runtime)?;
+        let logs_json = log.is_json();
+        let process = Process { program, signals, systemd, pod: pod.clone(), logs_json, until_input_ends };
         // The box keeps a debug build from copying this large future through every frame.
         let start = Box::pin(async {
             if let Some(pod) = &pod {
-                let directory = plan.directory().to_owned();
-                pod.prepare(&mut plan).await.map_err(|source| ServeError::Open { directory, source })?;
+                pod.prepare(&mut plan).await.map_err(|source| pod.failure(source))?;
             }
-            Server::start(plan, disk).await.map(place_consensus)
+            let rescaled = await_rescale(pod.as_deref(), stage.subscribe());
+            tokio::select! {
+                started = Box::pin(Server::start(plan, disk, stage)) => started.map(place_consensus),
+                error = rescaled => Err(error),
+            }
         });
         runtime::run(runtime, async { supervisor.run(process.serve(start)).await? })
     });
     let Err(error) = outcome else { return ExitCode::SUCCESS };
+    service::report_failure(&error);
     if let ServeError::Listen { address, .. } | ServeError::ListenUdp { address, .. } = &error {
         Event::ListenFailed { address: address.clone() }.report();
     }
@@ -156,7 +173,30 @@ where
     }
     let was_running = matches!(error, ServeError::Stopped(_) | ServeError::GroupStopped(_));
     tracing::error!("{}", if was_running { error.to_string() } else { origins.locate(&error) });
-    ExitCode::from(FAILED)
+    ExitCode::from(if error.kind() == ErrorKind::Removed { removed_exit_status } else { FAILED })
+}
+
+/// Ends a start before the logger runs.
+fn refuse(status: u8, cause: &dyn Display) -> ExitCode {
+    service::report_failure(cause);
+    log::mark_error_line();
+    fail(status, cause)
+}
+
+/// Outside a StatefulSet, the seeds never change.
+async fn await_rescale(pod: Option<&Pod>, stage: watch::Receiver<Stage>) -> ServeError {
+    match pod {
+        Some(pod) => pod.failure(pod.await_rescale(stage).await),
+        None => pending().await,
+    }
+}
+
+/// Outside a StatefulSet, no other cluster shares the member's Service.
+async fn await_rival(pod: Option<&Pod>, cluster: u64) -> ServeError {
+    match pod {
+        Some(pod) => pod.failure(pod.await_rival(cluster).await),
+        None => pending().await,
+    }
 }
 
 /// Outside a StatefulSet, nothing delays a stop.
@@ -170,6 +210,7 @@ async fn may_stop(pod: Option<Arc<Pod>>) {
 struct Process {
     program: Program,
     signals: Signals,
+    systemd: Systemd,
     pod: Option<Arc<Pod>>,
     logs_json: bool,
     until_input_ends: bool,
@@ -186,6 +227,9 @@ impl Process {
             _ = self.signals.received() => return Ok(()),
         };
         self.signals.set_serving();
+        let replicas = server.replicas();
+        let cluster = replicas.cluster;
+        self.systemd.follow(replicas);
         if let Some(pod) = &self.pod {
             let (client, remover) = server.membership();
             tokio::spawn(Arc::clone(pod).follow(client, remover));
@@ -204,8 +248,15 @@ impl Process {
             });
         }
         let announced = self.announce(server.name(), server.describe());
+        let mut conflict = Ok(());
         let stop = async {
-            let stop = self.signals.received().await;
+            let stop = tokio::select! {
+                stop = self.signals.received() => stop,
+                error = Box::pin(await_rival(self.pod.as_deref(), cluster)) => {
+                    conflict = Err(error);
+                    Stop::Immediate
+                }
+            };
             if stop == Stop::Graceful {
                 tracing::info!("received SIGTERM; shutting down");
             }
@@ -213,10 +264,10 @@ impl Process {
         };
         let outcome = server.run(stop).await;
         drop(timeout(ANNOUNCE_TIMEOUT, announced).await);
-        outcome
+        outcome.and(conflict)
     }
 
-    /// Tells the service manager, and the supervisor or the user, that the member serves. Each of these may block.
+    /// Tells the supervisor or the user that the member serves. Each of these may block.
     fn announce(&self, name: &str, description: String) -> JoinHandle<()> {
         let line = format!("{description}, pid {}", std::process::id());
         if self.logs_json {
@@ -225,7 +276,6 @@ impl Process {
         let message = format!("{name} {line}");
         let prints = !self.logs_json || self.until_input_ends;
         spawn_blocking(move || {
-            service::notify_ready();
             let is_reported = Event::Serving { message: message.clone() }.report();
             if !is_reported && prints {
                 print(&(escape::line(message) + "\n")).ok();

@@ -4,24 +4,34 @@
 //! once, and they may be a majority. So a surplus pod keeps serving until the leader has removed its member. That is an
 //! ordinary removal, which the cluster refuses while it would cost the quorum.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
-use super::kubernetes::{ApiServer, ScaleError};
-use crate::server::embed::Plan;
+use super::kubernetes::{ApiError, ApiServer, Scale};
+use super::rivals;
+use crate::server::embed::{Plan, ServeError, Stage};
 use crate::server::node::client::Client;
 use crate::server::node::client::removal::Remover;
 use crate::server::node::disk::Directory;
+use crate::server::node::links::Links;
 use crate::server::node::member::Record;
 
 /// How often the leader and a surplus pod read the scale.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+/// How often a running pod looks for another cluster among the pods.
+const RIVALS_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The most pods that the chart allows.
+const PODS_MAX: usize = 9;
 
 /// How long a terminating pod tries to learn whether it is surplus.
 const ASK_TIMEOUT: Duration = Duration::from_secs(30);
@@ -54,6 +64,11 @@ fn is_surplus(member: &str, set: &str, replicas: usize) -> bool {
     replicas > 0 && split_name(member).is_some_and(|(owner, ordinal)| owner == set && ordinal >= replicas)
 }
 
+/// The id of the cluster whose member is in this directory.
+fn cluster_of(path: &Path) -> io::Result<Option<u64>> {
+    Ok(Record::read(&Directory::look_at(path)?)?.map(|record| record.identity.cluster))
+}
+
 /// This process as a pod of a StatefulSet.
 pub(super) struct Pod {
     name: String,
@@ -61,6 +76,9 @@ pub(super) struct Pod {
     ordinal: usize,
     api: ApiServer,
     directory: PathBuf,
+    /// The peer addresses of the first pods, in order.
+    seeds: Vec<String>,
+    links: Links,
 }
 
 impl Pod {
@@ -70,8 +88,20 @@ impl Pod {
         }
         let (set, ordinal) = split_name(plan.name()).ok_or(PodError::Name)?;
         let api = ApiServer::of_pod(account).ok_or(PodError::NoApiServer)?;
-        let directory = plan.directory().to_owned();
-        Ok(Arc::new(Pod { name: plan.name().to_owned(), set: set.to_owned(), ordinal, api, directory }))
+        Ok(Arc::new(Pod {
+            name: plan.name().to_owned(),
+            set: set.to_owned(),
+            ordinal,
+            api,
+            directory: plan.directory().to_owned(),
+            seeds: plan.seeds().to_vec(),
+            links: plan.links(),
+        }))
+    }
+
+    /// The error with which the member ends for a cause in its pod.
+    pub(super) fn failure(&self, source: io::Error) -> ServeError {
+        ServeError::Open { directory: self.directory.clone(), source }
     }
 
     /// Where the data of a removed member waits until the pod has a new copy.
@@ -92,20 +122,122 @@ impl Pod {
             plan.start_afresh();
         }
         if plan.is_restart() {
-            return Ok(());
+            // A directory that cannot be read is reported when it is opened.
+            let Ok(Some(cluster)) = cluster_of(&self.directory) else { return Ok(()) };
+            return self.check_rivals(cluster, PODS_MAX).await;
         }
-        // A StatefulSet with fewer pods than seeds must bootstrap without the others. A terminating pod may still run a
-        // cluster, so it counts.
-        match self.api.scale(&self.set).await {
-            Ok(scale) => {
-                plan.limit_seeds(scale.spec.replicas.max(scale.status.replicas).max(self.ordinal + 1))
+        let seeds = match self.api.scale(&self.set).await {
+            Ok(scale) => self.seeds_at(scale),
+            Err(error) => {
+                tracing::warn!(
+                    "cannot read the scale of {}, so a bootstrap needs all seeds: {error}",
+                    self.set
+                );
+                return Ok(());
             }
-            Err(error) => tracing::warn!(
-                "cannot read the scale of {}, so a bootstrap needs all seeds: {error}",
-                self.set
-            ),
+        };
+        match self.older_claims(seeds).await {
+            Ok(claims) if claims.is_empty() => plan.limit_seeds(seeds),
+            Ok(claims) => {
+                tracing::warn!(
+                    "this pod's volume is new, but the older claims {} may hold the cluster, so this pod only joins. \
+                     Scale {} to its former size. To start an empty cluster, delete those claims",
+                    claims.join(", "),
+                    self.set
+                );
+                plan.forbid_bootstrap();
+            }
+            Err(error) => {
+                tracing::warn!("cannot check whether other volumes hold a cluster: {error}");
+                plan.limit_seeds(seeds);
+            }
         }
         Ok(())
+    }
+
+    /// How many seeds a bootstrap needs. A StatefulSet with fewer pods than seeds must do without the others.
+    fn seeds_at(&self, scale: Scale) -> usize {
+        // A terminating pod may still run a cluster, so it counts.
+        let pods = scale.spec.replicas.max(scale.status.replicas).max(self.ordinal + 1);
+        pods.min(self.seeds.len())
+    }
+
+    /// The claims that a bootstrap with this many seeds would not ask, and that predate this pod's.
+    ///
+    /// Kubernetes creates the claim of the first pod first, so an older one shows that this volume was replaced. Every
+    /// bootstrap needs the first pod, so no other has to check.
+    async fn older_claims(&self, seeds: usize) -> Result<Vec<String>, ApiError> {
+        let name = |ordinal: usize| format!("data-{}-{ordinal}", self.set);
+        let mut older = Vec::new();
+        if self.ordinal == 0
+            && let Some(own) = self.api.claim(&name(0)).await?
+        {
+            for name in (seeds..PODS_MAX).map(name) {
+                if self.api.claim(&name).await?.is_some_and(|claim| claim.has_older_volume(&own)) {
+                    older.push(name);
+                }
+            }
+        }
+        Ok(older)
+    }
+
+    /// Completes when a bootstrap waits for other seeds than the scale calls for. Scaling restarts no pod, so the
+    /// process must end, and the kubelet then starts it again.
+    pub(super) async fn await_rescale(&self, stage: watch::Receiver<Stage>) -> io::Error {
+        loop {
+            sleep(POLL_INTERVAL).await;
+            if matches!(*stage.borrow(), Stage::Seeds(_))
+                && let Ok(scale) = self.api.scale(&self.set).await
+                && let Stage::Seeds(seeds) = &*stage.borrow()
+                && seeds.len() != self.seeds_at(scale)
+            {
+                let replicas = scale.spec.replicas;
+                return io::Error::other(format!(
+                    "{} was scaled to {replicas} during the bootstrap; exiting to start again with other seeds",
+                    self.set
+                ));
+            }
+        }
+    }
+
+    /// The peer addresses of the first `count` pods by name. Those beyond the seeds follow the pattern of the first.
+    fn addresses(&self, count: usize) -> BTreeMap<String, String> {
+        let domain = self.seeds.first().and_then(|first| first.strip_prefix(&format!("{}-0.", self.set)));
+        let mut addresses = BTreeMap::new();
+        for ordinal in 0..count.min(PODS_MAX) {
+            let pod = format!("{}-{ordinal}", self.set);
+            let derived = domain.map(|domain| format!("{pod}.{domain}"));
+            if let Some(address) = self.seeds.get(ordinal).cloned().or(derived) {
+                addresses.insert(pod, address);
+            }
+        }
+        addresses
+    }
+
+    /// Fails if some of the first `count` pods serve another cluster than this one.
+    async fn check_rivals(&self, cluster: u64, count: usize) -> io::Result<()> {
+        let Some(pods) = rivals::find(&self.links, cluster, self.addresses(count)).await else {
+            return Ok(());
+        };
+        let pods = pods.join(", ");
+        Err(io::Error::other(format!(
+            "another cluster serves in {pods}, and this volume belongs to cluster {cluster:x}. To keep the data that is \
+             served, replace the volume of {}. To keep this data, replace the volume of {pods}",
+            self.name
+        )))
+    }
+
+    /// Completes when this pod must make way for another cluster. The check at the start misses one that starts at the
+    /// same time.
+    pub(super) async fn await_rival(&self, cluster: u64) -> io::Error {
+        loop {
+            sleep(RIVALS_INTERVAL).await;
+            let scale = self.api.scale(&self.set).await;
+            let count = scale.map_or(PODS_MAX, |scale| scale.spec.replicas.max(scale.status.replicas));
+            if let Err(error) = self.check_rivals(cluster, count).await {
+                return error;
+            }
+        }
     }
 
     /// Makes the next start join as a new member.
@@ -119,9 +251,6 @@ impl Pod {
         if !self.aside().try_exists()? {
             return Ok(());
         }
-        let cluster_of = |path: &Path| -> io::Result<Option<u64>> {
-            Ok(Record::read(&Directory::look_at(path)?)?.map(|record| record.identity.cluster))
-        };
         let old = cluster_of(&self.aside())?;
         if old.is_some() && old != cluster_of(&self.directory)? {
             return Err(io::Error::other("it belongs to another cluster"));
@@ -196,7 +325,7 @@ impl Pod {
                     );
                     was_surplus = true;
                 }
-                Err(ScaleError::Unavailable(_)) if was_surplus || Instant::now() < deadline => {}
+                Err(ApiError::Unavailable(_)) if was_surplus || Instant::now() < deadline => {}
                 Err(error) => {
                     tracing::warn!(
                         "cannot read the scale of {}, so this pod stops as a member: {error}",

@@ -33,7 +33,7 @@ use crate::server::tls::refusals::{self, Ends};
 use crate::server::tls::{self, ClientName, Credentials, Stream};
 
 /// How HTTP/2's preface begins. It is no method of HTTP/1.
-const HTTP2_START: &[u8] = b"PRI ";
+pub(super) const HTTP2_START: &[u8] = b"PRI ";
 
 /// How long an HTTP/1 connection may wait for its next request. A proxy does not repeat a POST that meets the end of a
 /// connection, so this is longer than most proxies keep theirs.
@@ -58,9 +58,9 @@ pub struct Port {
 }
 
 /// A connection after its TLS handshake, if it has one.
-struct Opened {
-    stream: Stream,
-    service: Service,
+pub(super) struct Opened {
+    pub(super) stream: Stream,
+    pub(super) service: Service,
     uses_tls: bool,
     name: Option<ClientName>,
 }
@@ -174,7 +174,7 @@ fn log_failed_accept(error: &io::Error) {
 }
 
 /// Performs the TLS handshake, if the port has credentials.
-async fn open(
+pub(super) async fn open(
     stream: Stream,
     ends: Option<Ends>,
     credentials: Option<&Credentials>,
@@ -209,7 +209,7 @@ fn only_grpc() -> http::Response<Body> {
 }
 
 /// The response to plain text at a TLS port. gRPC clients do not retry this code.
-fn requires_tls<B>(request: &http::Request<B>) -> http::Response<Body> {
+pub(super) fn requires_tls<B>(request: &http::Request<B>) -> http::Response<Body> {
     let reason = "this port requires TLS: use an https:// endpoint and pass the CA with --cacert";
     if is_grpc(request) {
         return Status::failed_precondition(reason).into_http();

@@ -6,6 +6,7 @@
 //! | `workers` | the threads that serve connections |
 //! | `http1`, `http2` | serve one connection, within the limits of its protocol |
 //! | `authority`, `cork` | repair the headers of some clients; read and write in turns |
+//! | `starting` | answers while the start of the member takes long |
 //! | `log` | the request log |
 //! | `floor` | the same stack without a store, for benchmarks |
 
@@ -18,6 +19,7 @@ mod http1;
 mod http2;
 mod log;
 pub(super) mod sockets;
+pub(super) mod starting;
 pub(super) mod workers;
 
 use std::convert::Infallible;

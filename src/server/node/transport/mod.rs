@@ -18,6 +18,7 @@ mod inquiries;
 pub mod links;
 mod opening;
 pub(crate) mod peers;
+pub(crate) mod presence;
 pub(crate) mod quic;
 mod receipts;
 pub(crate) mod requests;

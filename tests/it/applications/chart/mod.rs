@@ -53,6 +53,18 @@ fn the_manifest_is_generated_from_the_chart() {
 }
 
 #[test]
+fn a_pod_pauses_before_its_stop_where_kubernetes_can_do_that() {
+    let Some(helm) = installed("helm") else { return };
+    let pause = |version| {
+        let arguments = ["template", "dkv", "docs/deploy/chart", "--kube-version", version];
+        let objects = run(isolated(helm.join("bin/helm"), &root()).args(arguments)).expect("it is supported");
+        let set = parse_yaml(&objects).pop().expect("the StatefulSet is last");
+        set["spec"]["template"]["spec"]["containers"][0]["lifecycle"]["preStop"]["sleep"]["seconds"].as_u64()
+    };
+    assert_eq!([pause("1.29.9"), pause("1.30.0-eks")], [None, Some(5)]);
+}
+
+#[test]
 fn values_that_cannot_work_are_refused() {
     let Some(helm) = installed("helm") else { return };
     for (values, cause) in [
@@ -143,7 +155,16 @@ fn pods_survive_a_lost_volume_and_keep_the_quorum_while_they_scale() {
     let misspelt = pods.shell(&format!("helm template dkv \"$CHART\" | sed s/maxSkew/skew/ | {validate}"));
     assert!(misspelt.is_err_and(|error| error.contains("unknown field")));
 
-    pods.succeed(&recipe("helm-install"));
+    // No rollout repairs a wrong first image, so the upgrade fails with the commands that do.
+    pods.succeed(&format!("{} --set image.tag=missing", recipe("helm-install").trim_end()));
+    pods.until("three pods", |pods| pods.shell("kubectl get pod dkv-0 dkv-1 dkv-2"));
+    let repair = "helm upgrade dkv \"$CHART\" --values values.yaml --reset-values";
+    let refusal = pods.shell(repair).expect_err("the cluster has no quorum");
+    let (cause, restart) = refusal.split_once("and then run: ").expect(&refusal);
+    assert!(cause.contains("0 of 3 pods are ready") && cause.contains("--set allowDowntime=true"), "{cause}");
+    let restart = restart.lines().next().expect("the refusal has a command");
+    assert!(pods.succeed(&format!("{repair} --set allowDowntime=true")).contains(restart));
+    pods.succeed(restart);
     let first = pods.await_voters(3);
     pods.put("dkv-0", "first");
     eventually("the disruption budget", || {
@@ -185,6 +206,49 @@ fn pods_survive_a_lost_volume_and_keep_the_quorum_while_they_scale() {
     assert_ne!(pods.await_voters(4)["dkv-1"], first["dkv-1"]);
     pods.assert_value("dkv-1", "third");
     assert_eq!(pods.succeed("find . -maxdepth 3 -name '*.removed' -ignore_readdir_race"), "");
+}
+
+#[test]
+#[ignore = "gate"]
+fn a_stepwise_resume_with_a_lost_volume_leaves_one_cluster() {
+    let Some(mut pods) = Pods::start("chart-resume") else { return };
+    let await_log = |pods: &mut Pods, text: &str| {
+        pods.until(text, |pods| {
+            let logs = pods.logs() + &pods.last_lines;
+            if logs.contains(text) { Ok(()) } else { Err(logs) }
+        });
+    };
+
+    // Only one pod finds a node. It stops waiting for the others when they are scaled away.
+    pods.down.extend(["dkv-1", "dkv-2"]);
+    pods.succeed(&recipe("helm-install"));
+    await_log(&mut pods, "waiting for all 3 seeds");
+    pods.scale(1);
+    pods.await_voters(1);
+    pods.down.clear();
+    pods.scale(3);
+    pods.await_voters(3);
+    pods.put("dkv-0", "old");
+
+    // The claim stays, so nothing shows the loss. The pods of the old cluster then refuse to serve beside the new one.
+    pods.scale(0);
+    pods.await_voters(0);
+    pods.succeed("rm -r */dkv-0");
+    pods.scale(1);
+    pods.await_voters(1);
+    pods.scale(3);
+    await_log(&mut pods, "To keep the data that is served, replace the volume of dkv-1");
+    await_log(&mut pods, "To keep the data that is served, replace the volume of dkv-2");
+
+    // A new claim beside older ones creates no cluster.
+    pods.scale(0);
+    pods.await_voters(0);
+    pods.succeed("kubectl delete pvc data-dkv-0");
+    pods.scale(1);
+    await_log(&mut pods, "the older claims data-dkv-1, data-dkv-2 may hold the cluster");
+    pods.scale(3);
+    pods.await_voters(3);
+    pods.assert_value("dkv-0", "old");
 }
 
 #[test]

@@ -28,6 +28,9 @@ const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 /// The image in the manifest of release 0.1.2. `DKV_OLD_RELEASE` names its program; without it, this build runs.
 const OLD_IMAGE: &str = "dkv:local";
 
+/// A pod with this image never starts.
+const MISSING_IMAGE: &str = "localhost/dkv:missing";
+
 pub(super) fn items(list: &Value) -> &[Value] {
     list.as_array().map_or(&[], Vec::as_slice)
 }
@@ -49,6 +52,8 @@ pub(super) struct Pods {
     pub(super) down: BTreeSet<&'static str>,
     /// The lowest number of ready pods since the test last set this.
     pub(super) ready_min: usize,
+    /// The last line in the log of each process that has ended.
+    pub(super) last_lines: String,
     /// The ports that stand for 2379, 2380 and 2381.
     ports: [u16; 3],
     path: String,
@@ -76,6 +81,7 @@ impl Pods {
             running: BTreeMap::new(),
             down: BTreeSet::new(),
             ready_min: 0,
+            last_lines: String::new(),
             ports,
             path,
             control_plane,
@@ -234,6 +240,7 @@ impl Pods {
         self.running.retain(|name, running| {
             if let Some(status) = running.process.status() {
                 eprintln!("{name} has ended with {status}: {:?}", running.process.errors().lines().last());
+                self.last_lines.extend(running.process.errors().lines().last());
                 assert!(matches!(status.code(), Some(0 | 1)), "{name} has crashed, or has invalid settings");
                 return false;
             }
@@ -251,6 +258,9 @@ impl Pods {
 
     fn sync_pod(&mut self, pod: &Value) -> Result<(), String> {
         let name = text(&pod["metadata"]["name"]);
+        if pod["spec"]["containers"][0]["image"] == MISSING_IMAGE {
+            return Ok(());
+        }
         let arguments = items(&pod["spec"]["containers"][0]["args"]).iter().map(text);
         if pod["spec"]["restartPolicy"] == "Never" {
             if pod["status"]["phase"] == "Pending" {

@@ -1,20 +1,20 @@
-//! Service manager integration for `dkv serve`: readiness notification and shutdown on a signal.
+//! Stops `dkv serve` on a signal.
 //!
 //! A dedicated thread receives the signals. If the server does not stop in time, for example because a disk hangs,
 //! that thread ends the process. This is as safe as a crash.
 
-use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::io::{self, IsTerminal};
+use std::process;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use std::{env, io, process};
 
 use tokio::io::AsyncReadExt;
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
 
-use super::log::Logger;
-use super::output::FAILED;
+use crate::cli::log::Logger;
+use crate::cli::output::FAILED;
 use crate::server::embed::Stop;
 use crate::server::node::runtime;
 use crate::server::threads;
@@ -26,7 +26,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 const LAST_LINE_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The server's end of the signal thread. Dropping it ends the thread.
-pub(super) struct Signals {
+pub(in crate::cli) struct Signals {
     stop: watch::Receiver<Option<Stop>>,
     is_serving: Arc<AtomicBool>,
 }
@@ -34,7 +34,7 @@ pub(super) struct Signals {
 impl Signals {
     /// Installs the signal handlers. After SIGTERM, a serving member goes on until `may_stop` completes, and then gets
     /// `grace` more time.
-    pub(super) fn install(
+    pub(in crate::cli) fn install(
         until_input_ends: bool,
         may_stop: impl Future<Output = ()> + Send + 'static,
         grace: Duration,
@@ -45,6 +45,11 @@ impl Signals {
             let _context = runtime.enter();
             (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?)
         };
+        // In a terminal, SIGHUP means that the window has closed, and it ends the process as usual.
+        if !io::stderr().is_terminal() {
+            let _context = runtime.enter();
+            runtime.spawn(ignore_hangups(signal(SignalKind::hangup())?));
+        }
         let (sender, stop) = watch::channel(None);
         let signals = Signals { stop, is_serving: Arc::default() };
         let is_serving = Arc::clone(&signals.is_serving);
@@ -82,14 +87,21 @@ impl Signals {
     }
 
     /// Records that the member serves clients.
-    pub(super) fn set_serving(&self) {
+    pub(in crate::cli) fn set_serving(&self) {
         self.is_serving.store(true, Ordering::Relaxed);
     }
 
     /// Waits until the server is asked to stop.
-    pub(super) async fn received(&self) -> Stop {
+    pub(in crate::cli) async fn received(&self) -> Stop {
         let mut stop = self.stop.clone();
         stop.wait_for(Option::is_some).await.ok().and_then(|stop| *stop).unwrap_or(Stop::Immediate)
+    }
+}
+
+/// Operators and logrotate send SIGHUP for a reload. systemd takes an exit by it for a clean one, and restarts nothing.
+async fn ignore_hangups(mut hangups: Signal) {
+    while hangups.recv().await.is_some() {
+        tracing::warn!("ignoring SIGHUP: certificates are reloaded without it, and settings need a restart");
     }
 }
 
@@ -97,17 +109,4 @@ async fn input_ends() {
     let mut input = tokio::io::stdin();
     let mut bytes = [0; 64];
     while input.read(&mut bytes).await.is_ok_and(|count| count > 0) {}
-}
-
-/// Tells systemd that the member is ready, if the unit has `Type=notify`. See sd_notify(3). This may block.
-pub(super) fn notify_ready() {
-    let Some(path) = env::var_os("NOTIFY_SOCKET").filter(|path| !path.is_empty()) else { return };
-    let address = match path.as_encoded_bytes() {
-        #[cfg(target_os = "linux")]
-        [b'@', name @ ..] => <SocketAddr as std::os::linux::net::SocketAddrExt>::from_abstract_name(name),
-        _ => SocketAddr::from_pathname(&path),
-    };
-    if let Err(error) = address.and_then(|to| UnixDatagram::unbound()?.send_to_addr(b"READY=1", &to)) {
-        tracing::warn!("cannot report readiness to NOTIFY_SOCKET {}: {error}", path.display());
-    }
 }
