@@ -130,6 +130,7 @@ impl Reporter {
     async fn await_success(&self) {
         let start = Start { is_restart: self.mark.as_ref().is_some_and(|mark| mark.exists()) };
         let mut shown = String::new();
+        let mut last_readiness = Readiness::Pending;
         let mut was_loaded = false;
         let mut grace_end = Instant::now() + GRACE;
         loop {
@@ -165,7 +166,9 @@ impl Reporter {
                 }
                 shown = status;
             }
-            if readiness != Readiness::Pending {
+            // One round may span a change of the network, and then take a running peer for a silent one.
+            let previous = std::mem::replace(&mut last_readiness, readiness);
+            if readiness != Readiness::Pending && readiness == previous {
                 break;
             }
             sleep(PAUSE).await;

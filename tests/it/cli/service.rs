@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::{Read, Write};
+use std::net::TcpListener;
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixDatagram;
 use std::process::Command;
@@ -113,6 +114,13 @@ fn a_restart_succeeds_only_when_the_member_serves_again() {
     let tls = "--peer-cert-file certs/a.crt --peer-key-file certs/a.key --peer-trusted-ca-file certs/ca.crt";
     let mut first = a.start(&format!("{flags} {tls}"));
     a.await_pending(&mut first, "b runs, but cannot be reached");
+
+    // Only the other member's client port is open, as behind a firewall that rejects peers.
+    first.stop();
+    second.stop();
+    let _open = eventually("a free port", || TcpListener::bind(&b.clients).ok());
+    let mut first = a.start(&flags);
+    a.await_pending(&mut first, "b runs, but cannot be reached (connection refused");
 }
 
 #[test]

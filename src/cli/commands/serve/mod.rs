@@ -88,6 +88,7 @@ where
     ) = match settings::complete(program, flags, std::env::vars_os().collect()) {
         Ok(completed) => completed,
         Err(SettingsError::Arguments(error)) => {
+            service::report_failure(error.to_string().lines().next().unwrap_or_default());
             log::mark_error_line();
             error.print().ok();
             return ExitCode::from(USAGE);
