@@ -138,4 +138,8 @@ situations! {
     LagDrill "lag_drills" "A drill made one voter fall behind under large writes."
     FailoverDrill "failover_drills" "A drill told followers that their leader's process had ended."
     SteppedDown "blocked_leaders" "A leader stepped down because its entries reached no quorum."
+    OutageDrill "outage_drills" "A drill let the calls of polite clients fail for long."
+    OutageNoticed "outages_noticed" "A polite client failed for the whole bound, and the verdict showed it."
+    HiddenCauseNoticed "hidden_causes_noticed" "Only symptoms showed such an outage, because its cause was hidden."
+    VerdictRecovered "verdicts_recovered" "After such an outage, the verdict became healthy or a warning."
 }

@@ -128,6 +128,12 @@ pub enum Property {
     /// A leader whose process has ended is replaced well within an election timeout, and the requests that waited for it
     /// are answered. A false alarm at a minority causes no election.
     FailoverIsPrompt,
+    /// A member's verdict is at least `degraded` if the calls of a polite client have failed there for the
+    /// [bound](crate::core::health::NOTICE_UNITS), even if the member sees no cause.
+    OutageShows,
+    /// A symptom ends within its [bound](crate::core::health::RECOVERY_UNITS) after the last failure. A recovered cluster
+    /// has only the findings that its state justifies, such as a member that stays down.
+    VerdictRecovers,
 }
 
 impl Property {
@@ -189,6 +195,8 @@ impl Property {
             Property::CommitsWithMajority => "commits_with_majority",
             Property::LagIsBounded => "lag_is_bounded",
             Property::FailoverIsPrompt => "failover_is_prompt",
+            Property::OutageShows => "outage_shows",
+            Property::VerdictRecovers => "verdict_recovers",
         }
     }
 

@@ -32,6 +32,10 @@ impl Observer {
         self.hinted.keys().copied().collect()
     }
 
+    pub(super) fn auto_replace(&self) -> bool {
+        self.settings.auto_replace
+    }
+
     /// The preferred region, and the entry that the next leader must have.
     pub(super) fn preference(&self) -> Option<(&Region, Index)> {
         self.settings.leader_region.as_ref().zip(self.prefers_since)

@@ -2,6 +2,7 @@
 
 mod lifecycle;
 mod network;
+mod observations;
 mod quota;
 mod regions;
 mod releases;

@@ -9,6 +9,7 @@
 //! | `group` | the clients, the operator and the faults of one Raft group |
 //! | `shards`, `links` | what happens between the groups of a sharded cluster, or between three linked clusters |
 //! | `drills` | single faults and tasks with exact expectations, on a copy of a recovered cluster |
+//! | `verdicts` | the verdict of each member, and its checks |
 //! | `shrink` | leaves out features and turns of a failing run |
 
 mod drills;
@@ -19,6 +20,7 @@ mod plan;
 mod report;
 mod shards;
 mod shrink;
+mod verdicts;
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -38,6 +40,9 @@ use crate::sim::isolation::Transaction;
 
 /// How many rounds `dkv sim shards` and `dkv sim links` run for each seed.
 pub const PRESET_ROUNDS: u64 = 3;
+
+/// How many of a thousand rounds with a drill also have a long outage.
+const OUTAGE_PERMILLE: u64 = 60;
 
 /// One seed's simulation.
 pub struct Run<E, H, M: state_machine::Rules = state_machine::Shipped> {
@@ -135,7 +140,11 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Run<E, H, M> {
             group.end_round(at == tested);
         }
         if self.shards.is_none() && self.links.is_none() {
-            drills::run(&self.groups.all[&0].cluster, &journal, plan.stream(Stream::Drill, round));
+            let group = &self.groups.all[&0];
+            drills::run(group, plan.stream(Stream::Drill, round));
+            if random.chance(OUTAGE_PERMILLE) {
+                drills::run_outage(group, plan.stream(Stream::Outage, round));
+            }
         }
         journal.report().rounds += 1;
         !journal.has_failed()

@@ -248,6 +248,8 @@ pub(super) enum Stream {
     Recovery,
     Layer,
     Drill,
+    Verdicts,
+    Outage,
 }
 
 /// Derives a seed from another one and a number.

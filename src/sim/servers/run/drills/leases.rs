@@ -33,6 +33,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
         self.journal.trace(format_args!("request {ticket} at {at}: a renewal of lease {lease}"));
         // The second lease does not exist, and makes the command unique.
         let command = Command::Renew(vec![lease_of(lease), lease_of(ticket)]);
+        self.verdicts.begin_write(&self.cluster, at, ticket);
         self.cluster.submit(at, ticket, &command, &Caller::Anonymous, 0);
         self.collect_replies();
         ticket

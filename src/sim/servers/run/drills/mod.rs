@@ -24,6 +24,7 @@ mod leaders;
 mod leases;
 mod members;
 mod memory;
+mod outages;
 mod paced;
 mod paths;
 mod quota;
@@ -39,8 +40,10 @@ use alloc::vec::Vec;
 use core::ops::RangeInclusive;
 use core::time::Duration;
 
+use super::group::Group;
 use super::plan::{DRAIN_STEPS_MAX, RECOVERY_HEARTBEATS_MAX, TIMEOUTS};
 use super::report::Journal;
+use super::verdicts::Verdicts;
 use crate::core::apply::Flushable;
 use crate::core::host::{Outcome, Reply, Rules, Ticket};
 use crate::core::machine::Level;
@@ -77,6 +80,7 @@ struct Kind<D> {
 
 struct Drill<E, H, M: state_machine::Rules> {
     cluster: Cluster<E, H, M>,
+    verdicts: Verdicts,
     journal: Journal,
     random: Random,
     /// The voters at the start. All of them run.
@@ -92,12 +96,27 @@ struct Drill<E, H, M: state_machine::Rules> {
     outcomes: BTreeMap<Ticket, Outcome>,
 }
 
-/// Runs one of the drills that suit a quiescent cluster.
-pub(super) fn run<E: Flushable, H: Rules, M: state_machine::Rules>(
-    cluster: &Cluster<E, H, M>,
-    journal: &Journal,
+/// Runs one of the drills that suit a quiescent group.
+pub(super) fn run<E: Flushable, H: Rules, M: state_machine::Rules>(group: &Group<E, H, M>, seed: u64) {
+    run_one_of(group, seed, suited_drills);
+}
+
+/// Runs the drill of the verdict on a quiescent group.
+pub(super) fn run_outage<E: Flushable, H: Rules, M: state_machine::Rules>(group: &Group<E, H, M>, seed: u64) {
+    run_one_of(group, seed, |_, _| {
+        let situation = Situation::OutageDrill;
+        let steps = Drill::outlast_verdict;
+        Vec::from([Kind { situation, property: Property::VerdictRecovers, suits: true, steps }])
+    });
+}
+
+/// `kinds` gets whether the group has three voters, and its level.
+fn run_one_of<E: Flushable, H: Rules, M: state_machine::Rules>(
+    group: &Group<E, H, M>,
     seed: u64,
+    kinds: impl FnOnce(bool, Level) -> Vec<Kind<Drill<E, H, M>>>,
 ) {
+    let Group { cluster, verdicts, journal, .. } = group;
     let Some(leader) = cluster.leader().and_then(|id| cluster.host(id)) else { return };
     let leader = leader.replica().node();
     let mut random = Random::new(seed);
@@ -108,13 +127,14 @@ pub(super) fn run<E: Flushable, H: Rules, M: state_machine::Rules>(
         return;
     }
     let level = cluster.level_at(leader.id()).unwrap_or(Level::FIRST);
-    let suited = suited_drills::<E, H, M>(voters.len() >= 3, level);
+    let suited = kinds(voters.len() >= 3, level);
     let Kind { situation, property, steps, .. } = *random.pick(&suited);
     journal.trace(format_args!("-- one of the {}, on a copy of the cluster", situation.name()));
     journal.count(situation, 1);
 
     let mut drill = Drill {
         cluster: cluster.clone(),
+        verdicts: verdicts.clone(),
         journal: journal.clone(),
         random,
         voters,
@@ -214,15 +234,23 @@ fn suited_drills<E: Flushable, H: Rules, M: state_machine::Rules>(
 impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
     fn perform(&mut self, action: Action) {
         self.journal.trace(format_args!("{action}"));
+        self.verdicts.prepare(&self.cluster, action);
         if !self.cluster.perform(action) {
             self.journal.retract();
         }
         self.collect_replies();
+        // A cluster with a violation has stopped, so its verdicts mean nothing.
+        if self.cluster.violation().is_none()
+            && let Err(violation) = self.verdicts.follow(&self.cluster, action)
+        {
+            self.journal.fail(violation.property, format!("in a drill: {}", violation.detail));
+        }
     }
 
     fn collect_replies(&mut self) {
         for (ticket, outcome) in self.cluster.take_replies() {
             self.journal.trace(format_args!("  request {ticket} ends with {outcome:?}"));
+            self.verdicts.reply(&self.cluster, ticket, &outcome);
             self.outcomes.insert(ticket, outcome);
         }
     }

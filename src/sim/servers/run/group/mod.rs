@@ -31,6 +31,7 @@ pub(super) use self::requests::{Answer, Home};
 use self::transactions::Transaction;
 use super::plan::{Feature, Features, Plan, QUOTA_BYTES, Stream, mix};
 use super::report::Journal;
+use super::verdicts::Verdicts;
 use crate::core::apply::Flushable;
 use crate::core::host::{Reply, Rules, Ticket};
 use crate::core::kv::View;
@@ -83,9 +84,10 @@ fn draw_event<T: Copy>(random: &mut Random, rates: &[(T, u64)]) -> Option<T> {
 #[derive(Clone)]
 pub(super) struct Group<E, H, M: state_machine::Rules> {
     pub(super) cluster: Cluster<E, H, M>,
+    pub(super) verdicts: Verdicts,
     number: u16,
     features: Features,
-    journal: Journal,
+    pub(super) journal: Journal,
     random: Random,
     rates: Rates,
     next_ticket: Ticket,
@@ -135,6 +137,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
         }
         Group {
             cluster: Cluster::new(settings, engine, random.next_u64()),
+            verdicts: Verdicts::new(plan.stream(Stream::Verdicts, number.into()), journal.clone()),
             // Half of the clients have the options that give the most to check.
             watch_clients: [0, 1, 2, 3]
                 .map(|keys| keys + 4 * (random.below(OPTIONS) * random.below(2)) as u8),
@@ -347,6 +350,11 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
     /// long.
     pub(super) fn end_round(&mut self, is_thorough: bool) {
         self.await_quiescence(0);
+        if !self.journal.has_failed()
+            && let Err(violation) = self.verdicts.check_recovery(&self.cluster)
+        {
+            self.fail(violation.property, violation.detail);
+        }
         if is_thorough && self.random.chance(300) {
             self.stall_leader();
             self.recover();
@@ -364,7 +372,12 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
 
     /// Carries out an action, and records it if it had anything to do.
     fn perform(&mut self, action: Action) {
-        if self.step(format_args!("{action}"), |cluster| cluster.perform(action)) {
+        self.verdicts.prepare(&self.cluster, action);
+        let is_done = self.step(format_args!("{action}"), |cluster| cluster.perform(action));
+        if let Err(violation) = self.verdicts.follow(&self.cluster, action) {
+            self.fail(violation.property, violation.detail);
+        }
+        if is_done {
             let is_crash = matches!(action, Action::Crash(..));
             self.journal.count(Situation::MemberCrashed, is_crash.into());
 
@@ -441,6 +454,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
     fn collect_replies(&mut self) {
         for (ticket, outcome) in self.cluster.take_replies() {
             self.trace(format_args!("  request {ticket} ends with {outcome:?}"));
+            self.verdicts.reply(&self.cluster, ticket, &outcome);
             let has_succeeded = !matches!(outcome, Ok(Reply::Rejected(_)) | Err(_));
             self.journal.report().succeeded += u64::from(has_succeeded);
             self.journal.report().failed += u64::from(!has_succeeded);

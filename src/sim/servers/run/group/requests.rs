@@ -85,6 +85,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
         self.next_ticket += 1;
         let ticket = self.next_ticket;
         let clock = self.now_micros;
+        self.verdicts.begin_write(&self.cluster, at, ticket);
         let line = format_args!("request {ticket} at {at} by {caller:?}: {command:?}");
         self.step(line, |cluster| cluster.submit(at, ticket, command, caller, clock))
     }
