@@ -21,6 +21,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The pause after a failure. It doubles with each further one, up to the interval between backups.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
+/// A member without a leader looks at the target after this time, which is longer than an election takes.
+const LOOKUP_ELECTIONS: u32 = 3;
+
+/// It then looks again after each pause, because a leader elsewhere may go on with the backups.
+const LOOKUP_PAUSE: Duration = Duration::from_secs(60);
+
 /// Stops the backup in progress when the task ends, so that its thread releases the store.
 struct Running(Arc<Backups>);
 
@@ -48,6 +54,8 @@ impl MaintenanceService {
         let keeper = Arc::new(Mutex::new(Keeper::new(Arc::clone(backups))));
         let mut next = Instant::now();
         let mut pause = RETRY_PAUSE;
+        let lookup_delay = LOOKUP_ELECTIONS * client.timeouts().election;
+        let mut next_lookup = Instant::now() + lookup_delay;
         loop {
             sleep(POLL_INTERVAL).await;
             // The target must learn of a new member at once. If the record is unreadable, the next attempt says so.
@@ -57,6 +65,15 @@ impl MaintenanceService {
             let status = client.raft_status();
             let is_leading = status.leader == Some(status.id);
             health.set_leading(is_leading);
+            // After a lost quorum, the operator must choose between a restore and a recovery, and only followers may be left.
+            if status.leader.is_some() {
+                next_lookup = Instant::now() + lookup_delay;
+            } else if Instant::now() >= next_lookup {
+                if let Err(error) = with_keeper(&keeper, Keeper::look_up_latest).await {
+                    tracing::warn!("cannot list the backups in {}: {error}", backups.location);
+                }
+                next_lookup = Instant::now() + LOOKUP_PAUSE;
+            }
             if !is_leading || !client.integrity().is_serving() {
                 next = Instant::now();
                 pause = RETRY_PAUSE;

@@ -107,6 +107,15 @@ impl Keeper {
         Ok(self.backups.health.add_directories(peers.chain([&start]).map(|member| member.directory)))
     }
 
+    /// Learns the age of the latest backup that any member has verified. It reads only the markers, and changes nothing.
+    pub(crate) fn look_up_latest(&mut self) -> io::Result<()> {
+        let series = self.series(&self.backups.open()?)?;
+        if let Some(latest) = series.backups.iter().rfind(|backup| backup.is_verified()) {
+            self.backups.health.set_last_good(Moment::of(latest.name.began()));
+        }
+        Ok(())
+    }
+
     /// How long to wait for the next backup. The latest one counts only once this member has verified it.
     pub(crate) fn time_until_due(&mut self) -> io::Result<Duration> {
         let target = self.backups.open()?;
