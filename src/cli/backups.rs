@@ -6,8 +6,9 @@ use std::time::Duration;
 use humantime::format_duration;
 use serde::Serialize;
 
-use super::output::escape;
+use super::findings::Finding;
 use super::output::member_table::label;
+use crate::core::health::Problem;
 use crate::server::proto::dkv::Problems;
 use crate::server::proto::{Member, StatusResponse};
 
@@ -20,12 +21,15 @@ pub(crate) struct BackupReport {
     /// What the leader says is wrong.
     problem: Option<String>,
     /// The hexadecimal ids of the members that take no backups when they lead.
-    pub(crate) members_without_target: Vec<String>,
+    members_without_target: Vec<String>,
     /// The same members with their names.
     #[serde(skip)]
-    pub(crate) labels_without_target: Vec<String>,
+    labels_without_target: Vec<String>,
     #[serde(skip)]
-    pub(crate) is_leader_without_target: bool,
+    is_leader_without_target: bool,
+    /// Whether a leader with a target has answered. A member that has never led may not know of any backup.
+    #[serde(skip)]
+    is_from_leader: bool,
 }
 
 impl BackupReport {
@@ -42,22 +46,34 @@ impl BackupReport {
             problem: members.iter().find_map(|(_, problems)| problems.backup_failure.clone()),
             members_without_target: without.clone().map(|(status, _)| format!("{:x}", id(status))).collect(),
             labels_without_target: without.clone().map(|(status, _)| label(known, id(status))).collect(),
+            is_from_leader: members
+                .iter()
+                .any(|(status, it)| status.leader == id(status) && it.backups.is_some()),
             is_leader_without_target: without.any(|(status, _)| status.leader == id(status)),
         })
     }
 
-    /// One indented line for each thing that is wrong.
-    pub(crate) fn problem_lines(&self) -> String {
-        let without = self.labels_without_target.iter();
-        let without = without.map(|member| {
-            format!("member {member} has no --backup-to, so it takes no backups while it leads")
-        });
-        self.problem
-            .iter()
-            .cloned()
-            .chain(without)
-            .map(|line| format!("  {}\n", escape::line(line)))
-            .collect()
+    /// Whether a member has told the age of a backup.
+    pub(crate) fn has_age(&self) -> bool {
+        self.age_seconds.is_some()
+    }
+
+    /// The finding for the members that lack the target of the others.
+    pub(crate) fn missing_target(&self) -> Option<Finding> {
+        let members = Some(self.members_without_target.join(", ")).filter(|members| !members.is_empty())?;
+        let (problem, reason) = if self.is_leader_without_target {
+            (Problem::FailedBackup, "the leader has no --backup-to, so no backups are taken")
+        } else {
+            (Problem::NoBackupTarget, "the backups will stop when a member without --backup-to leads")
+        };
+        let mut finding = Finding::new(
+            format!("member {members}"),
+            problem,
+            reason,
+            "Give every member the same --backup-to",
+        );
+        finding.body.subject = format!("member {}", self.labels_without_target.join(", "));
+        Some(finding)
     }
 }
 
@@ -67,7 +83,10 @@ impl fmt::Display for BackupReport {
         write!(f, "Backups: every {}; ", span(self.interval_seconds))?;
         match self.age_seconds {
             Some(age) => write!(f, "the latest is {} old", span(age))?,
-            None => f.write_str("none has been verified yet")?,
+            None if self.is_from_leader => f.write_str("none has been verified yet")?,
+            None => f.write_str(
+                "these members do not know the latest, and `dkv snapshot list` shows what the target has",
+            )?,
         }
         writeln!(f, "; failed attempts: {}.", self.failures)
     }

@@ -10,6 +10,7 @@ mod cluster;
 mod commands;
 mod connection;
 mod doctor;
+mod findings;
 mod help;
 mod import;
 mod inspect;

@@ -31,10 +31,11 @@ const COPY: [&str; 10] = [
 ];
 
 /// The messages that commands print as JSON.
-const SERIALIZED: [&str; 14] = [
+const SERIALIZED: [&str; 15] = [
     "BackupStatus",
     "CancellationReport",
     "ClusterReport",
+    "Finding",
     "GeoChangeResponse",
     "GeoStatus",
     "GroupReport",
@@ -126,6 +127,7 @@ fn messages(file: &FileDescriptorProto, all: &[FileDescriptorProto]) -> Result<S
     }
     config.message_attribute("LinkStatus", "#[derive(serde::Deserialize)]");
     config.field_attribute("ReplicaState.voters", "#[serde(skip)]");
+    config.field_attribute("Finding.member_id", "#[serde(skip)]");
     config.field_attribute(
         "ReplicaReport.member_id",
         r#"#[serde(serialize_with = "crate::server::proto::hexadecimal")]"#,

@@ -3,8 +3,10 @@
 use std::fmt::Write as _;
 use std::process::ExitCode;
 
-use crate::cli::doctor::{Diagnosis, Finding, examine};
+use crate::cli::doctor::{Diagnosis, examine};
+use crate::cli::findings::severity;
 use crate::cli::output::{FAILED, USAGE, escape, fail, json, print};
+use crate::core::health::Severity;
 use crate::server::client::Endpoints;
 
 #[derive(clap::Args, Debug)]
@@ -41,17 +43,7 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
 
 fn to_text(diagnosis: &Diagnosis) -> String {
     let Diagnosis { findings, directories, furthest, levels, engines, shards, backups } = diagnosis;
-    let mut text = String::new();
-    for Finding { label, problem, reason, remedy, .. } in findings {
-        let [place, reason, remedy] = [label, reason, remedy].map(escape::line);
-        let harmless = match problem {
-            _ if problem.is_warning() => " (warning)",
-            _ if problem.is_harmless() => " (harmless)",
-            _ => "",
-        };
-        writeln!(text, "{place}: {problem}{harmless}\n  {reason}\n  What to do: {remedy}")
-            .expect("writing to a string cannot fail");
-    }
+    let mut text = String::from_iter(findings.iter().map(ToString::to_string));
     for directory in directories.iter().map(escape::line) {
         writeln!(text, "{directory}").expect("writing to a string cannot fail");
     }
@@ -65,7 +57,7 @@ fn to_text(diagnosis: &Diagnosis) -> String {
     text.extend(shards.as_ref().map(ToString::to_string));
     text.extend(backups.as_ref().map(ToString::to_string));
     text.extend(levels.as_ref().map(ToString::to_string));
-    if diagnosis.is_healthy() && !findings.iter().any(|finding| finding.problem.is_warning()) {
+    if severity(findings) == Severity::Notice {
         text.push_str("No action is needed.\n");
     }
     text

@@ -4,18 +4,12 @@ use std::io;
 use std::path::Path;
 
 use x509_parser::pem::Pem;
-use x509_parser::time::ASN1Time;
 
 use super::trust::{BOTH_PURPOSES, Chain, Verdict};
 use super::{Finding, Problem};
-use crate::server::tls::expiry::SOON_DAYS;
+use crate::core::health::{Subject, check_certificate};
+use crate::server::tls::expiry;
 use crate::server::tls::x509::{Authorities, Certificate, Purpose};
-
-const DAY_SECONDS: i64 = 86_400;
-
-/// The remedy for an expired certificate.
-pub(super) const RENEW: &str =
-    "Replace the certificate file; members reload it at once. `dkv cert` can issue a new certificate";
 
 /// The remedy for a refused chain, after a reason that says what to correct.
 pub(super) const REISSUE: &str = "Replace the file of the named certificate; members reload it at once";
@@ -65,23 +59,11 @@ pub(super) fn examine(path: &Path) -> io::Result<Vec<Finding>> {
                 continue;
             }
         };
-        let subject = certificate.subject();
         let validity = certificate.validity();
-        let now = ASN1Time::now();
-        let days_left = (validity.not_after.timestamp() - now.timestamp()) / DAY_SECONDS;
-        if validity.not_after < now {
-            let reason = format!("{subject} expired on {}, {} days ago", validity.not_after, -days_left);
-            find(Problem::ExpiredCertificate, reason, RENEW);
-        } else if validity.not_before > now {
-            let reason = format!("{subject} is not valid before {}", validity.not_before);
-            find(
-                Problem::UnusableCertificate,
-                reason,
-                "Wait, or correct the clock of this machine if it is behind",
-            );
-        } else if days_left < SOON_DAYS {
-            let reason = format!("{subject} expires on {}, in {days_left} days", validity.not_after);
-            find(Problem::ExpiringCertificate, reason, "Renew the certificate before it expires");
+        let observed =
+            expiry::describe(certificate.subject().to_string(), validity.not_before, validity.not_after);
+        if let Some(finding) = check_certificate(&observed, Subject::Cluster) {
+            find(finding.problem, finding.reason, &finding.remedy);
         }
     }
     if count == 0 && findings.is_empty() {

@@ -1,13 +1,11 @@
-//! The engines and the memory of running members, and how close their stores are to their quotas.
+//! The engines and the memory of running members, and the sizes of their stores.
 
 use std::fmt;
 
 use serde::Serialize;
 
-use super::{Finding, Problem};
 use crate::cli::output::member_table::label;
 use crate::server::node::EngineKind;
-use crate::server::node::quota::QuotaUsage;
 use crate::server::proto::dkv::Problems;
 use crate::server::proto::{Member, StatusResponse};
 
@@ -28,19 +26,6 @@ pub(crate) struct MemberEngine {
     /// Releases up to 0.1.2 have no limit and no plan.
     memory_limit_bytes: Option<u64>,
     memory_plan: Option<String>,
-    /// What the member uses, if it is short of memory.
-    #[serde(skip)]
-    short_memory_bytes: Option<u64>,
-    #[serde(skip)]
-    reached_leases_max: Option<u64>,
-    /// Whether history counts against the quota, because a memory limit has fallen.
-    #[serde(skip)]
-    holds_history: bool,
-    #[serde(skip)]
-    is_full: bool,
-    /// Whether the store has reached the quota of a smaller member.
-    #[serde(skip)]
-    fills_smallest: bool,
     /// In a sharded cluster the sizes are those of the meta group.
     #[serde(skip)]
     is_sharded: bool,
@@ -64,13 +49,6 @@ impl MemberEngine {
             smallest_quota_bytes: problems.smallest_quota_bytes,
             memory_limit_bytes: problems.memory_limit_bytes,
             memory_plan: problems.memory_plan.clone(),
-            short_memory_bytes: problems.short_memory_bytes,
-            reached_leases_max: problems.reached_leases_max,
-            holds_history: problems.holds_history,
-            is_full: problems.is_store_full,
-            fills_smallest: problems
-                .smallest_quota_bytes
-                .is_some_and(|quota| problems.used_bytes >= Some(quota)),
             is_sharded: problems.is_sharded,
             engine,
         }
@@ -83,71 +61,6 @@ impl MemberEngine {
     /// The line that says how the member divides its memory.
     pub(crate) fn memory_plan(&self) -> Option<String> {
         Some(format!("member {}: memory plan: {}", self.label, self.memory_plan.as_ref()?))
-    }
-
-    /// The finding if the cluster has as many leases as it may.
-    pub(super) fn check_leases(&self, place: &str) -> Option<Finding> {
-        let reason =
-            format!("the member rejects new leases: their limit of {} is reached", self.reached_leases_max?);
-        let remedy =
-            "Look for a client that leaks leases, and revoke them. Or give the smallest member more memory";
-        Some(Finding::new(place, Problem::LowMemory, reason, remedy))
-    }
-
-    /// The finding if the member is short of memory.
-    pub(super) fn check_memory(&self, place: &str) -> Option<Finding> {
-        let reason = format!(
-            "the member rejects puts and other new work: it uses {} MiB, and with any other processes in its \
-             container it nears the limit of {} MiB",
-            self.short_memory_bytes? >> 20,
-            self.memory_limit_bytes? >> 20
-        );
-        let remedy = "Raise the memory limit, or move other processes out of the member's container. With the memory \
-            engine, you can also delete keys and compact the history";
-        Some(Finding::new(place, Problem::LowMemory, reason, remedy))
-    }
-
-    /// The finding if the store is full or nearly full.
-    pub(super) fn check_quota(&self, place: &str) -> Option<Finding> {
-        let mut finding = self.check_size(place)?;
-        if self.holds_history {
-            finding.remedy =
-                "The memory limit of a member has fallen, and dkv compacts no history for that. Raise the \
-                limit again. Or run `dkv compact REVISION`, and delete keys if that is not enough. If the lower limit \
-                is to stay, set --quota-backend-bytes to a third of it, and the history will give way"
-                    .to_owned();
-        }
-        Some(finding)
-    }
-
-    fn check_size(&self, place: &str) -> Option<Finding> {
-        let size = self.used_bytes;
-        if let Some(quota) = self.smallest_quota_bytes.filter(|_| self.fills_smallest) {
-            let reason =
-                format!("the member rejects puts, because a smaller member has a quota of {quota} bytes");
-            let remedy =
-                "Delete keys. Or start the smaller member with more memory and a larger quota, or remove it";
-            return Some(Finding::new(place, Problem::FullStore, reason, remedy));
-        }
-        let quota = self.quota_bytes?;
-        let (problem, effect) = match QuotaUsage::of(size, quota) {
-            _ if self.is_full => (Problem::FullStore, "rejects puts"),
-            QuotaUsage::Low => return None,
-            _ if self.is_on_disk() => return None,
-            _ => (Problem::NearlyFullStore, "will soon reject puts"),
-        };
-        let reason =
-            format!("the member {effect}: its store uses {size} bytes, and the quota is {quota} bytes");
-        let other = if self.is_on_disk() {
-            "if the disks have enough space, restart the members one at a time with a larger --quota-backend-bytes"
-        } else {
-            "restart the members in memory one at a time: with --engine disk, or with more memory and a larger \
-             --quota-backend-bytes"
-        };
-        let remedy = format!(
-            "Delete keys. With --auto-compaction off, also run `dkv compact REVISION`, because history counts. Or {other}"
-        );
-        Some(Finding::new(place, problem, reason, remedy))
     }
 }
 
@@ -175,28 +88,5 @@ impl fmt::Display for MemberEngine {
             Some(bytes) => write!(f, ", but a smaller member allows only {:.1} MiB", mebibytes(bytes)),
             None => Ok(()),
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_member_in_memory_is_warned_before_its_quota() {
-        let check = |engine: Option<&str>, db_size_in_use, db_size_quota| {
-            let status =
-                StatusResponse { db_size: 500, db_size_in_use, db_size_quota, ..StatusResponse::default() };
-            let is_store_full = db_size_in_use >= db_size_quota;
-            let problems =
-                Problems { engine: engine.map(str::to_owned), is_store_full, ..Problems::default() };
-            MemberEngine::of(&status, &problems, &[]).check_quota("a").map(|finding| finding.problem)
-        };
-        assert_eq!(check(Some("memory"), 89, 100), None);
-        assert_eq!(check(Some("memory"), 90, 100), Some(Problem::NearlyFullStore));
-        assert_eq!(check(None, 100, 100), Some(Problem::FullStore));
-        assert_eq!(check(Some("redb"), 90, 100), None);
-        assert_eq!(check(Some("redb"), 100, 100), Some(Problem::FullStore));
-        assert_eq!(check(Some("fjall"), 100, i64::MAX), None);
     }
 }

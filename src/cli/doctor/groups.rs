@@ -10,10 +10,12 @@ use tonic::Request;
 
 use super::members::{DIVERGENCE_REMEDY, PAUSE, SETTLE_TIMEOUT, TIMEOUT};
 use super::{Finding, Problem};
+use crate::cli::findings;
 use crate::cli::shards::{list, pinned};
+use crate::core::health::{Group, Observations, Peer, Replica, Shards, Store};
+use crate::core::raft::NodeId;
 use crate::server::client::{Endpoints, submit};
 use crate::server::node::monitor::digest::is_too_large_to_hash;
-use crate::server::node::quota::QuotaUsage;
 use crate::server::proto::dkv::{ClusterReport, GroupReport, ReplicaReport, ReplicaState};
 use crate::server::proto::{HashKvRequest, HashKvResponse, method};
 
@@ -35,7 +37,7 @@ pub(super) async fn examine(
         let (report, found) = match list(asked).await {
             Ok(report) => {
                 let report = report?;
-                let found = diagnose(first.get_or_insert_with(|| report.clone()), &report, hosts);
+                let found = diagnose(first.get_or_insert_with(|| report.clone()), &report);
                 (Some(report), found)
             }
             Err(error) => {
@@ -44,7 +46,7 @@ pub(super) async fn examine(
                 (None, vec![Finding::new("the cluster", Problem::LostQuorum, reason, remedy)])
             }
         };
-        if found.iter().all(|finding| finding.problem.is_harmless()) || Instant::now() >= end {
+        if found.iter().all(Finding::is_harmless) || Instant::now() >= end {
             findings.extend(found);
             break report?;
         }
@@ -58,32 +60,55 @@ pub(super) async fn examine(
 }
 
 /// The findings of the report `now`. `first` is the earliest report.
-fn diagnose(first: &ClusterReport, now: &ClusterReport, hosts: &BTreeMap<u64, Host>) -> Vec<Finding> {
+fn diagnose(first: &ClusterReport, now: &ClusterReport) -> Vec<Finding> {
     let mut findings = Vec::new();
     for group in &now.groups {
         let before = first.state_of(group.group);
         findings.extend(quorum(group));
         for replica in &group.replicas {
-            let is_on_disk = hosts.get(&replica.member_id).is_some_and(|host| host.is_on_disk);
-            findings.extend(check_replica(group, replica, before, is_on_disk));
+            findings.extend(check_replica(group, replica, before));
+            findings.extend(diagnose_report(&observe_replica(group, replica)));
         }
         findings.extend(before.and_then(|before| stuck_transactions(group, before)));
     }
-    findings.extend(missing_replicas(now));
+    findings.extend(diagnose_report(&observe_vacancies(now)));
     findings.extend(stuck_move(first, now));
     findings
 }
 
-fn missing_replicas(report: &ClusterReport) -> Option<Finding> {
-    let count = report.groups.iter().filter(|group| group.vacancies > 0).count();
-    (count > 0).then(|| {
-        let reason = format!(
-            "{count} of {} data groups have lost a replica with a removed member",
-            report.groups.len()
+/// What the members of an older release would find in a report. Later ones find it themselves.
+fn diagnose_report(observations: &Observations) -> impl Iterator<Item = Finding> + use<> {
+    findings::diagnose(observations).into_iter().map(|body| Finding { place: body.subject.clone(), body })
+}
+
+fn observe_vacancies(report: &ClusterReport) -> Observations {
+    let mut shards = Shards::default();
+    for group in &report.groups {
+        shards.groups.insert(group.group, Group { vacancies: group.vacancies as usize, ..Group::default() });
+    }
+    Observations { shards: Some(shards), ..Observations::default() }
+}
+
+fn observe_replica(group: &GroupReport, replica: &ReplicaReport) -> Observations {
+    let own = NodeId(replica.member_id);
+    let mut shards = Shards::default();
+    if let Some(state) = &replica.state {
+        // A report has one flag for a full store and a full disk.
+        let is_full = state.lacks_space && state.size_bytes >= state.quota_bytes;
+        let store = Store {
+            used_bytes: state.size_bytes,
+            quota_bytes: Some(state.quota_bytes),
+            is_full,
+            ..Store::default()
+        };
+        let is_disk_full = state.lacks_space && !is_full;
+        shards.replicas.insert(
+            group.group,
+            Replica { store, is_disk_full, problems: state.problems.clone(), ..Replica::default() },
         );
-        let remedy = "Add and start a member with enough quota. To use a learner, run `dkv shard rebalance`";
-        Finding::new("the cluster", Problem::MissingReplica, reason, remedy)
-    })
+    }
+    let members = [(own, Peer { name: replica.name.clone(), ..Peer::default() })].into();
+    Observations { own, members, shards: Some(shards), ..Observations::default() }
 }
 
 fn quorum(group: &GroupReport) -> Option<Finding> {
@@ -111,16 +136,13 @@ fn check_replica(
     group: &GroupReport,
     replica: &ReplicaReport,
     before: Option<&ReplicaState>,
-    is_on_disk: bool,
 ) -> Vec<Finding> {
     let mut findings = Vec::new();
     let place = format!("group {} on {}", group.group, replica.label());
     let mut find = |problem, reason: String, remedy: &str| {
         findings.push(Finding::new(&place, problem, reason, remedy));
     };
-    let Some(ReplicaState { applied, size_bytes, quota_bytes, lacks_space, problems, is_voter, .. }) =
-        &replica.state
-    else {
+    let Some(ReplicaState { applied, is_voter, .. }) = &replica.state else {
         if !replica.is_leaving {
             let remedy = "Start the member, or read its log. If its data is lost, start it with --replace \
                           and an empty data directory";
@@ -132,26 +154,6 @@ fn check_replica(
         }
         return findings;
     };
-    let usage = format!("its store uses {size_bytes} bytes, and the quota is {quota_bytes} bytes");
-    let grow = "Delete keys, spread them with `dkv shard add` or `dkv shard move`, or restart the members one at a \
-                time with a larger --quota-backend-bytes";
-    match QuotaUsage::of(*size_bytes, *quota_bytes) {
-        QuotaUsage::Full if *lacks_space => {
-            find(Problem::FullStore, format!("the replica rejects puts: {usage}"), grow);
-        }
-        _ if *lacks_space => {
-            let remedy = "Free space on this member's disk. The replica resumes by itself";
-            find(Problem::FullDisk, "the disk is full: the replica rejects writes".into(), remedy);
-        }
-        QuotaUsage::Low => {}
-        _ if is_on_disk => {}
-        _ => find(Problem::NearlyFullStore, format!("the replica will soon reject puts: {usage}"), grow),
-    }
-    for problem in problems {
-        let remedy = "Read this member's log, and check its disk. If the problem stays and the group's other replicas \
-                      are healthy, move this one with `dkv shard move`";
-        find(Problem::FailingReplica, problem.clone(), remedy);
-    }
     if let Some(reached) = before.map(|leader| leader.applied)
         && *applied < reached
         && *is_voter
@@ -288,7 +290,8 @@ mod tests {
     fn problems(first: &ClusterReport, change: fn(&mut ClusterReport)) -> Vec<Problem> {
         let mut now = first.clone();
         change(&mut now);
-        diagnose(first, &now, &BTreeMap::new()).into_iter().map(|finding| finding.problem).collect()
+        let kind = |finding: Finding| Problem::ALL.iter().copied().find(|kind| finding.is(*kind));
+        diagnose(first, &now).into_iter().filter_map(kind).collect()
     }
 
     #[test]

@@ -111,7 +111,7 @@ pub(super) async fn examine(mut addresses: Vec<Address>, credentials: &ClientTls
     }
     // Members often share their files.
     let mut seen = BTreeSet::new();
-    findings.retain(|finding| seen.insert((finding.place.clone(), finding.reason.clone())));
+    findings.retain(|finding| seen.insert((finding.place.clone(), finding.body.reason.clone())));
     findings
 }
 

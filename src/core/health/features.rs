@@ -11,7 +11,7 @@ use super::{
 use crate::core::takeover::Phase;
 
 /// A certificate that expires within this many days gets a warning.
-pub const EXPIRY_WARNING_DAYS: i64 = 30;
+const EXPIRY_WARNING_DAYS: i64 = 30;
 
 const DAY_SECONDS: i64 = 86_400;
 
@@ -131,30 +131,33 @@ fn check_rate_limit(client: &str, trends: &Trends) -> Option<Finding> {
 /// The finding for a certificate that is not valid now, or soon will not be.
 #[must_use]
 pub fn check_certificate(certificate: &Certificate, subject: Subject) -> Option<Finding> {
-    let Certificate { name, is_revocation_list, future_start, end, seconds_left } = certificate;
+    let Certificate { name, is_revocation_list, has_alternative, future_start, end, seconds_left } =
+        certificate;
     let days_left = seconds_left / DAY_SECONDS;
     let has_expired = *seconds_left < 0;
-    let finding =
-        |problem, reason: String, remedy: &str| Some(Finding::new(problem, subject, reason, remedy));
-    if *is_revocation_list {
-        // Lists are often valid for a few days only, and an expired one refuses nobody.
-        let reason = format!("{name} expired on {end}, and stays in use");
-        let expired = finding(Problem::ExpiredCertificate, reason, "Get a current revocation list")
-            .filter(|_| has_expired);
-        expired.map(|finding| finding.with_severity(Severity::Warning))
-    } else if has_expired {
-        finding(
+    let (problem, reason, remedy) = if *is_revocation_list {
+        // Lists are often valid for a few days only.
+        if !has_expired {
+            return None;
+        }
+        (
             Problem::ExpiredCertificate,
-            format!("{name} expired on {end}, {} days ago", -days_left),
-            RENEW,
+            format!("{name} expired on {end}, and stays in use"),
+            "Get a current revocation list",
         )
+    } else if has_expired {
+        (Problem::ExpiredCertificate, format!("{name} expired on {end}, {} days ago", -days_left), RENEW)
     } else if let Some(start) = future_start {
         let remedy = "Wait, or correct the clock of this machine if it is behind";
-        finding(Problem::UnusableCertificate, format!("{name} is not valid before {start}"), remedy)
+        (Problem::UnusableCertificate, format!("{name} is not valid before {start}"), remedy)
     } else if days_left < EXPIRY_WARNING_DAYS {
         let reason = format!("{name} expires on {end}, in {days_left} days");
-        finding(Problem::ExpiringCertificate, reason, "Renew the certificate before it expires")
+        (Problem::ExpiringCertificate, reason, "Renew the certificate before it expires")
     } else {
-        None
-    }
+        return None;
+    };
+    // An expired list refuses nobody, and a bundle of CAs often has some that are no longer used.
+    let severity =
+        if *is_revocation_list || *has_alternative { Severity::Warning } else { problem.severity() };
+    Some(Finding::new(problem, subject, reason, remedy).with_severity(severity))
 }

@@ -28,6 +28,13 @@ impl Severity {
     pub const ALL: [Severity; 4] =
         [Severity::Notice, Severity::Warning, Severity::Degraded, Severity::Unavailable];
 
+    /// The severity or the verdict with this name. One of a later release must not pass for healthy.
+    #[must_use]
+    pub fn named(name: &str) -> Severity {
+        let known = Severity::ALL.into_iter().find(|it| it.name() == name || it.verdict() == name);
+        known.unwrap_or(Severity::Degraded)
+    }
+
     /// The name of a verdict whose highest severity this is.
     #[must_use]
     pub fn verdict(self) -> &'static str {

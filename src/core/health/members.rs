@@ -81,19 +81,14 @@ fn check_leader(observations: &Observations, trends: &Trends) -> Option<Finding>
     }
 
     let is_elsewhere = missing.iter().any(|(_, peer)| matches!(peer.refusal, Some(Refusal::OtherCluster)));
+    let open_port =
+        format!("Check that the peers can reach {}, and read their logs", observations.peer_address);
     let remedy = if is_elsewhere {
         CHOOSE_CLUSTER
     } else if observations.has_only_outgoing_connections {
-        let urls = observations.members.get(&observations.own).map(|own| own.urls.join(","));
+        // Only the peers see their connections fail, and the operator asks the member that does not serve.
         reason += "; it has received nothing from its peers";
-        let remedy = format!(
-            "Check that the peers can reach {}, and read their logs",
-            urls.as_deref().unwrap_or("this member")
-        );
-        return Some(
-            Finding::new(Problem::LostQuorum, Subject::Member(observations.own), reason, remedy)
-                .with_age(age),
-        );
+        &open_port
     } else if reached >= quorum || voters.is_empty() {
         "Check that the members can reach each other's peer addresses (see `dkv member list`), and that their disks work"
     } else if is_sharded {

@@ -33,7 +33,7 @@ use alloc::vec::Vec;
 use core::cmp::Reverse;
 use core::time::Duration;
 
-pub use self::features::{EXPIRY_WARNING_DAYS, RENEW, check_certificate};
+pub use self::features::{RENEW, check_certificate};
 pub use self::finding::{Finding, Problem, Severity, Subject};
 pub use self::members::{CHOOSE_CLUSTER, OTHER_CLUSTER_CAUSES, REPLACE_CORRUPT};
 pub use self::observations::*;

@@ -15,7 +15,9 @@ use crate::core::takeover::Phase;
 pub struct Observations {
     /// The observer.
     pub own: NodeId,
-    /// All members, including the observer.
+    /// The peer address that it advertises.
+    pub peer_address: String,
+    /// All members, including the observer. A new member may know none yet.
     pub members: BTreeMap<NodeId, Peer>,
     /// The log of the first group.
     pub log: Log,
@@ -73,6 +75,15 @@ pub struct Observations {
 }
 
 impl Observations {
+    /// The name of a member, or its id if it has never started.
+    #[must_use]
+    pub fn name(&self, member: NodeId) -> String {
+        match self.members.get(&member) {
+            Some(peer) if !peer.name.is_empty() => format!("{}", peer.name.escape_debug()),
+            _ => format!("{member:x}"),
+        }
+    }
+
     /// The name and the id of a member, as in `b (2)`.
     #[must_use]
     pub fn label(&self, member: NodeId) -> String {
@@ -233,6 +244,8 @@ pub struct Certificate {
     pub name: String,
     /// Whether it is a revocation list.
     pub is_revocation_list: bool,
+    /// Whether it is a CA in a file that also has a valid one.
+    pub has_alternative: bool,
     /// The date on which it becomes valid, if that is still to come.
     pub future_start: Option<String>,
     /// The date on which it expires.
@@ -245,7 +258,7 @@ pub struct Certificate {
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Shards {
-    /// All groups that serve slots or lack a replica, by number.
+    /// All groups, by number.
     pub groups: BTreeMap<u32, Group>,
     /// The observer's replicas, by the number of their group.
     pub replicas: BTreeMap<u32, Replica>,
@@ -255,7 +268,7 @@ pub struct Shards {
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Group {
-    /// Its slots, such as `0-1023`.
+    /// Its slots, such as `0-1023`. Empty if it has none.
     pub slots: String,
     /// The members that hold its replicas.
     pub holders: Vec<NodeId>,

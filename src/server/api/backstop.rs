@@ -25,7 +25,7 @@ const CONNECTION_BYTES: u64 = 32 << 10;
 /// A connection with no more than this is never closed. That covers a client which renews leases and watches keys.
 const MODEST_BYTES: u64 = 48 << 10;
 
-/// The log has at most one line of each kind in this time. A shortage counts as over when this long has passed without one.
+/// The log has at most one line of each kind in this time.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The allocator is asked to return its free memory at most this often.
@@ -120,8 +120,6 @@ impl Latest {
 struct Backstop {
     /// What the long reads kept at the previous check.
     kept_bytes: u64,
-    /// When the member was last short of memory, until the end of that is logged.
-    short_at: Option<Instant>,
     ended_reads: Latest,
     returned: Latest,
 }
@@ -154,7 +152,6 @@ impl Backstop {
         if assessment.pressure > Pressure::None && self.returned.is_due(RETURN_INTERVAL) {
             budget.memory.return_freed();
         }
-        self.log_shortage(plan, assessment);
         assessment.pause()
     }
 
@@ -188,25 +185,6 @@ impl Backstop {
                 "ended the oldest long reads, because the keys and values that they keep exceed {} MiB. Look for a client \
                  that lists many keys slowly, or give the member more memory",
                 bytes_max >> 20
-            );
-        }
-    }
-
-    fn log_shortage(&mut self, plan: MemoryPlan, assessment: Assessment) {
-        if assessment.pressure < Pressure::Short {
-            if self.short_at.take_if(|at| at.elapsed() >= LOG_INTERVAL).is_some() {
-                tracing::info!("the member is no longer short of memory");
-            }
-            return;
-        }
-        if self.short_at.replace(Instant::now()).is_none() {
-            tracing::warn!(
-                "the member is short of memory: it uses {} MiB of {} MiB, and {} MiB are free. It refuses puts and other \
-                 new work. If this lasts, raise the limit, delete keys and compact the history, or move other processes \
-                 out of its container",
-                assessment.used_bytes >> 20,
-                plan.limit_bytes() >> 20,
-                assessment.free_bytes >> 20
             );
         }
     }

@@ -10,7 +10,7 @@
 //! |---|---|
 //! | `compat` | released items that dkv no longer uses |
 //! | `listen` | ports, connections and worker threads |
-//! | `web`, `backstop` | probes, metrics, the status page and the JSON gateway; the thread that watches the memory |
+//! | `web`, `backstop`, `verdict` | probes, metrics, the status page and the JSON gateway; the thread that watches the memory; the API's observations for the verdict |
 //! | `router` | passes a call through the guards to its handler |
 //! | `options` | the settings of all parts |
 //! | `locks`, `maintenance` | the services that build on other services |
@@ -46,6 +46,7 @@ mod options;
 mod router;
 mod source;
 mod takeover;
+mod verdict;
 mod watch;
 mod web;
 

@@ -353,7 +353,7 @@ impl Router {
             method::settings::SET => intake.unary(request, |message| self.settings.set(message)).await,
             method::diagnostics::PROBLEMS => {
                 intake
-                    .unary(request, |()| async { Ok(diagnostics::problems(&self.member, &self.backend)) })
+                    .unary(request, |()| async { Ok(diagnostics::report(&self.member, &self.backend)) })
                     .await
             }
             method::diagnostics::TOP => {

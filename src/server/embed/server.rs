@@ -28,10 +28,12 @@ use crate::server::node::client::Client;
 use crate::server::node::client::removal::Remover;
 use crate::server::node::disk::{Directory, Disk};
 use crate::server::node::integrity::Checker;
+use crate::server::node::monitor::verdict::Reader;
 use crate::server::node::server::Server as Group;
 use crate::server::node::shards::{Launcher, Shards};
 use crate::server::node::storage::engine::forbid_reads_on_this_thread;
 use crate::server::node::tcp::{Admitted, Dialers, PeerPort};
+use crate::server::proto::dkv::Verdict;
 use crate::server::tls::expiry;
 
 const READY_RETRY: Duration = Duration::from_millis(50);
@@ -171,6 +173,14 @@ impl<R: Rules> Server<R> {
             shards: self.shards.clone(),
             addresses: self.plan.settings.addresses.clone(),
         }
+    }
+
+    /// The verdict as anyone may read it. It changes when its summary does.
+    pub(crate) fn verdict(&self) -> watch::Receiver<Verdict> {
+        let client = &self.first_group.client;
+        // The first observation publishes the first verdict.
+        client.verdict(Reader::Anyone);
+        client.metrics().health.public.subscribe()
     }
 
     /// What it takes to list and to remove members.

@@ -11,7 +11,7 @@
 //! | [`server`] | starts and stops one replica |
 //! | `group` | the event loop and the worker threads of one replica |
 //! | [`transport`] | packets, RPCs and gossip between members |
-//! | `monitor` | log events, status reports and hashes |
+//! | `monitor` | the verdict, log events, status reports and hashes |
 //! | [`client`], `settings` | the handle for requests to a server; what a server is started with |
 //! | [`membership`], [`recorder`] | the threads that admit peers and that record inputs |
 //! | `process` | starts threads, and carries their errors to the server |

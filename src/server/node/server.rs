@@ -18,7 +18,7 @@ use super::group::guard::{CHECK_INTERVAL, Guard};
 use super::group::{self, Restored};
 use super::membership::admission::{self, AdmissionFiles, Command};
 use super::membership::wait_for_removal;
-use super::monitor::{event_log, warnings};
+use super::monitor::{event_log, verdict};
 use super::process::{Event, Process};
 use super::runtime::{next_tick, random};
 pub use super::settings::{Extras, Keep, Settings};
@@ -60,8 +60,8 @@ pub struct Server<R = Raft> {
     linger: Duration,
     /// The feature level at which an earlier run has left entries in the directory.
     earlier_level: Option<FeatureLevel>,
-    /// The peer address that this member tells its peers.
-    advertised: String,
+    /// A member has one verdict, which its first group keeps.
+    has_verdict: bool,
 }
 
 /// Starts the task of an event loop. Dropping the set stops it.
@@ -72,6 +72,11 @@ impl Server {
     /// cannot have one.
     pub(crate) fn with_own_task(self) -> Server {
         Server { spawn: Some(|driver| JoinSet::from_iter([driver.run()])), ..self }
+    }
+
+    /// Makes this the replica of a data group, which the member's first group observes.
+    pub(crate) fn without_verdict(self) -> Server {
+        Server { has_verdict: false, ..self }
     }
 
     /// Opens or creates the data directory, starts the worker threads, and asks the peers for admission. Call
@@ -171,6 +176,7 @@ impl<R: Rules> Server<R> {
 
         let config = host_config(settings, extras, &client, incarnation.generation)?;
         let group = standby.start(config, &process);
+        client.metrics().health.lock().peer_address.clone_from(&settings.note.told);
         Ok(Server {
             client,
             group,
@@ -181,7 +187,7 @@ impl<R: Rules> Server<R> {
             withdrawals,
             linger: settings.pace.election,
             earlier_level,
-            advertised: settings.note.told.clone(),
+            has_verdict: true,
         })
     }
 
@@ -214,7 +220,7 @@ impl<R: Rules> Server<R> {
             withdrawals,
             linger,
             earlier_level,
-            advertised,
+            has_verdict,
         } = self;
         let (mut task, driver) = match spawn {
             Some(spawn) => (spawn(group), None),
@@ -237,13 +243,10 @@ impl<R: Rules> Server<R> {
                 Err(error.unwrap_or(ServerError::WorkerEnded))
             }
             error = handle_events(&mut events, &log, linger, &admission) => Err(error),
-            never = warnings::log_disk_space(&client, &log) => never,
-            never = warnings::log_quota(&client, &log) => never,
             never = client.follow_memory_limit() => never,
             never = client.follow_with_cache(&log) => never,
-            never = warnings::log_stalls(&client, &log) => never,
-            never = warnings::log_slowness(&client, &log) => never,
-            never = event_log::watch(&client, &advertised, &log) => never,
+            never = event_log::watch(&client, &log) => never,
+            never = verdict::watch(&client, &log), if has_verdict => never,
             never = guard.run(client.poll_interval(CHECK_INTERVAL)) => never,
             never = follow_level(&client, earlier_level, &admission, &log) => never,
             never = client.keep_catching_up() => never,

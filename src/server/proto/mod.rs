@@ -15,6 +15,7 @@ mod groups;
 mod limits;
 pub(crate) mod metadata;
 pub(crate) mod sentences;
+mod verdict;
 mod version;
 
 pub use self::generated::auth::*;

@@ -1,4 +1,4 @@
-//! Tracks when the certificates and revocation lists of this process expire, for the log and the metrics.
+//! Tracks when the certificates and revocation lists of this process expire, for the verdict and the metrics.
 //!
 //! The dates are those of the contents in use. A renewed file that cannot be loaded therefore hides nothing.
 
@@ -6,18 +6,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, Weak, mpsc};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tokio_rustls::rustls::pki_types::CertificateDer;
 use x509_parser::time::ASN1Time;
 
 use super::files::{certificates, stamp};
+use crate::core::health::Certificate;
 use crate::server::threads;
-
-const DAY: Duration = Duration::from_secs(86_400);
-
-/// A certificate that expires within this many days gets a warning.
-pub(crate) const SOON_DAYS: i64 = 30;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -53,24 +49,40 @@ impl Validity {
         }))
     }
 
-    fn warning(&self, now: ASN1Time) -> Option<String> {
-        let Validity { file, kind, subject, start, end } = self;
-        let problem = match kind {
-            Kind::RevocationList if *end < now => {
-                format!(
-                    "the revocation list of {subject} expired on {end}, and stays in use. Get a current one"
-                )
-            }
-            // Lists are often valid for a few days only.
-            Kind::RevocationList => return None,
-            _ if *end < now => format!("{subject} expired on {end}. Replace it; the member needs no restart"),
-            _ if *start > now => format!("{subject} is not valid before {start}. Wait, or correct the clock"),
-            _ if (*end - now).is_none_or(|left| left.whole_days() < SOON_DAYS) => {
-                format!("{subject} expires on {end}. Renew it before then")
-            }
-            _ => return None,
+    fn is_valid(&self, now: ASN1Time) -> bool {
+        (self.start..=self.end).contains(&now)
+    }
+}
+
+/// The certificates and revocation lists in use, each once.
+pub(crate) fn observe() -> Vec<Certificate> {
+    let now = ASN1Time::now();
+    let periods = in_use();
+    let valid_authorities = periods.iter().filter(|it| it.kind == Kind::Authority && it.is_valid(now));
+    let usable_files = BTreeSet::from_iter(valid_authorities.map(|it| &it.file));
+    let mut certificates = BTreeMap::new();
+    for Validity { file, kind, subject, start, end } in &periods {
+        let is_revocation_list = *kind == Kind::RevocationList;
+        let prefix = if is_revocation_list { "the revocation list of " } else { "" };
+        let certificate = Certificate {
+            is_revocation_list,
+            has_alternative: *kind == Kind::Authority && usable_files.contains(file),
+            ..describe(format!("{}: {prefix}{subject}", file.display()), *start, *end)
         };
-        Some(format!("{}: {problem}", file.display()))
+        certificates.insert((file, subject, end.timestamp()), certificate);
+    }
+    certificates.into_values().collect()
+}
+
+/// A certificate with this name and this validity period, as of now.
+pub(crate) fn describe(name: String, start: ASN1Time, end: ASN1Time) -> Certificate {
+    let now = ASN1Time::now();
+    Certificate {
+        name,
+        future_start: (start > now).then(|| start.to_string()),
+        end: end.to_string(),
+        seconds_left: end.timestamp() - now.timestamp(),
+        ..Certificate::default()
     }
 }
 
@@ -105,40 +117,26 @@ pub(crate) fn seconds_left(certificates: &[CertificateDer<'_>]) -> Option<i64> {
     Some(end - ASN1Time::now().timestamp())
 }
 
-/// Starts a thread that logs each warning when it arises, and then daily. Load all credentials first.
-/// Dropping the result ends the thread.
-///
-/// The thread also tracks `link_files`. Links read them for each connection, so no credentials hold them.
+/// Starts a thread that tracks `link_files`. Links read them for each connection, so no credentials hold them. Dropping
+/// the result ends the thread.
 pub(crate) fn watch(link_files: Vec<(PathBuf, Kind)>) -> io::Result<mpsc::Sender<()>> {
     let (stop, stopped) = mpsc::channel();
-    if link_files.is_empty() && in_use().is_empty() {
-        return Ok(stop);
+    if !link_files.is_empty() {
+        threads::spawn("expiry", move || track_link_files(&link_files, &stopped))?;
     }
-    threads::spawn("expiry", move || log_warnings(&link_files, &stopped))?;
     Ok(stop)
 }
 
-fn log_warnings(link_files: &[(PathBuf, Kind)], stopped: &mpsc::Receiver<()>) {
+fn track_link_files(link_files: &[(PathBuf, Kind)], stopped: &mpsc::Receiver<()>) {
     let mut link_stamps = Vec::new();
     // The periods of the links count as in use for as long as this holds them.
     let mut _link_periods = Arc::default();
-    let mut logged = BTreeSet::new();
-    let mut day_start = Instant::now();
     loop {
         let stamps = Vec::from_iter(link_files.iter().map(|(file, _)| stamp(file)));
         if stamps != link_stamps {
             link_stamps = stamps;
             _link_periods = track(read_link_periods(link_files));
         }
-        if day_start.elapsed() >= DAY {
-            logged.clear();
-            day_start = Instant::now();
-        }
-        let warnings = BTreeSet::from_iter(in_use().iter().filter_map(|it| it.warning(ASN1Time::now())));
-        for warning in warnings.difference(&logged) {
-            tracing::warn!("{warning}");
-        }
-        logged = warnings;
         if stopped.recv_timeout(CHECK_INTERVAL) != Err(mpsc::RecvTimeoutError::Timeout) {
             return;
         }

@@ -89,7 +89,7 @@ fn a_member_that_its_peers_cannot_reach_is_told_so() {
     drop(founder);
 
     let replace = format!("--replace --join {seed} --initial-advertise-peer-urls {wrong_for_joiner}");
-    start("joiner", &replace).await_log_parts(&["has received nothing from them", &wrong_for_joiner]);
+    start("joiner", &replace).await_log_parts(&["has received nothing from its peers", &wrong_for_joiner]);
     assert!(!dkv.log("a").contains("has received nothing"), "{}", dkv.log("a"));
 }
 

@@ -17,3 +17,4 @@ mod salvage;
 mod service;
 mod settings;
 mod shard_commands;
+mod verdict;

@@ -176,3 +176,20 @@ fn the_api_page_has_every_routed_method() {
         assert!(!actual.contains(method), "api.md says that {method} is not served");
     }
 }
+
+#[test]
+fn the_manual_describes_every_finding() {
+    let page = read("docs/reference/findings.md");
+    let of_doctor = read("src/cli/help/doctor.md");
+    let mut severities = BTreeMap::new();
+    for cells in rows(&page) {
+        severities.extend(code_spans(cells[0]).map(|name| (name, cells[1])));
+    }
+    for problem in dkv::policy::health::Problem::ALL {
+        match severities.remove(problem.name()) {
+            Some(severity) => assert_eq!(severity, problem.severity().name(), "{problem}"),
+            None => assert!(of_doctor.contains(&format!("`{problem}`")), "describe the finding {problem}"),
+        }
+    }
+    assert!(severities.is_empty(), "there are no such findings: {severities:?}");
+}

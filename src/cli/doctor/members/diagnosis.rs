@@ -1,23 +1,17 @@
-//! Turns the answers of a cluster's members into findings.
+//! Compares the answers of a cluster's members, and finds what no single member can know.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use super::{Answer, Answers, DIVERGENCE_REMEDY, answer_at};
-use crate::cli::backups::BackupReport;
-use crate::cli::doctor::certificate::{REISSUE, RENEW};
-use crate::cli::doctor::{Finding, Problem, slowness};
+use crate::cli::doctor::certificate::REISSUE;
+use crate::cli::doctor::{Finding, Problem};
 use crate::cli::output::member_table::label;
+use crate::core::health::{CHOOSE_CLUSTER, RENEW};
 use crate::core::host::address::Address;
 use crate::server::client::{NO_LEADER, Unreachable};
-use crate::server::node::membership::admission::OTHER_CLUSTER_CAUSES;
-use crate::server::node::storage::corruption::REPLACE;
 use crate::server::proto::Member;
-use crate::server::proto::dkv::{Problems, RefusalKind, RefusedPeer};
-
-/// The remedy for members of different clusters.
-const CHOOSE: &str = "Decide which cluster clients should use, and stop the members of the other clusters. \
-                      Writes to one cluster do not reach the others";
+use crate::server::proto::dkv::{RefusalKind, RefusedPeer};
 
 /// A known member that did not answer.
 #[derive(Default)]
@@ -65,11 +59,6 @@ pub(super) fn diagnose(answers: &Answers, reached: &BTreeMap<u64, u64>) -> (Vec<
     let mut is_transient = answers.values().any(|answer| answer.as_ref().is_err_and(is_timeout));
 
     for (address, answer) in &answered {
-        findings.extend(answer.engine().check_quota(address));
-        findings.extend(answer.engine().check_memory(address));
-        findings.extend(answer.engine().check_leases(address));
-        findings.extend(slowness::examine(address, &answer.problems, &answer.members));
-        findings.extend(reported_problems(address, &answer.problems));
         findings.extend(clock_skew(address, answer));
         if let Some(finding) = lag(address, answer, &answered, reached) {
             // The member may be catching up.
@@ -79,10 +68,8 @@ pub(super) fn diagnose(answers: &Answers, reached: &BTreeMap<u64, u64>) -> (Vec<
     }
 
     let members = Vec::from_iter(answered.iter().flat_map(|(_, answer)| answer.members.clone()));
-    // Several members may refuse the same peer. It gets one finding.
     let refusals = answered.iter().flat_map(|(_, answer)| &answer.problems.refused_peers);
     let refused: BTreeMap<u64, &RefusedPeer> = refusals.map(|peer| (peer.member_id, peer)).collect();
-    findings.extend(refused.values().map(|peer| refusal(peer, &members)));
     findings.extend(versions(&answered));
     findings.extend(differences(&answered));
 
@@ -113,60 +100,6 @@ pub(super) fn diagnose(answers: &Answers, reached: &BTreeMap<u64, u64>) -> (Vec<
         findings.insert(0, without_leader(answering, voters, &silent, &members, is_sharded));
     }
     (findings, is_transient)
-}
-
-/// The findings for the problems that a member reports about itself.
-fn reported_problems(address: &str, problems: &Problems) -> Vec<Finding> {
-    let mut findings = Vec::new();
-    if let Some(bytes) = problems.conversion_needs_bytes {
-        let reason = "the store keeps the layout of an older release, so large deletes are refused";
-        let remedy = format!("Make {} MiB of disk space free", bytes.div_ceil(1 << 20));
-        findings.push(Finding::new(address, Problem::PausedConversion, reason, remedy));
-    }
-    if problems.is_disk_full {
-        let reason = "the disk is full: the member serves reads, but gives up leadership or rejects writes";
-        let remedy = "Free space on this member's disk. The member resumes by itself";
-        findings.push(Finding::new(address, Problem::FullDisk, reason, remedy));
-    }
-    if problems.has_open_peer_port {
-        let reason = "authentication is on without peer TLS that verifies certificates, so any process that reaches \
-                          the peer port can read and change all keys";
-        let remedy = "Start every member with --peer-cert-file, --peer-key-file and --peer-trusted-ca-file";
-        findings.push(Finding::new(address, Problem::OpenPeerPort, reason, remedy));
-    }
-    if let Some(cause) = &problems.corruption {
-        let remedy = crate::server::node::metrics::integrity::REMEDY;
-        let reason = format!("alarm CORRUPT: {cause}");
-        findings.push(Finding::new(address, Problem::ReplicasDiffer, reason, remedy));
-    }
-    for stall in &problems.stalls {
-        let remedy = "Check this member's disk and the kernel log. The member resumes by itself when the disk does. \
-                          Otherwise start it on another disk, with --replace and an empty data directory";
-        findings.push(Finding::new(address, Problem::StalledThread, stall.clone(), remedy));
-    }
-    for fault in &problems.snapshot_faults {
-        let remedy = "Check this member's disk, its free space and the permissions of its data directory. The \
-                          member retries by itself. Do not restart it while its snapshot file is damaged";
-        findings.push(Finding::new(address, Problem::FailedSnapshot, fault, remedy));
-    }
-    if let Some(failure) = &problems.backup_failure {
-        let remedy = "Check the location in --backup-to, its free space and this member's credentials for it";
-        findings.push(Finding::new(address, Problem::FailedBackup, failure, remedy));
-    }
-    findings
-}
-
-/// The finding for the members that lack the target of the others.
-pub(super) fn missing_target(report: &BackupReport) -> Option<Finding> {
-    let members = Some(report.members_without_target.join(", ")).filter(|members| !members.is_empty())?;
-    let (problem, reason) = if report.is_leader_without_target {
-        (Problem::FailedBackup, "the leader has no --backup-to, so no backups are taken")
-    } else {
-        (Problem::NoBackupTarget, "the backups will stop when a member without --backup-to leads")
-    };
-    let finding =
-        Finding::new(format!("member {members}"), problem, reason, "Give every member the same --backup-to");
-    Some(Finding { label: format!("member {}", report.labels_without_target.join(", ")), ..finding })
 }
 
 /// The finding for a member whose clock differs from this machine's.
@@ -204,16 +137,8 @@ fn lag(
     let reason = format!("the applied index is {applied}, and the cluster has reached {reached}{sees}");
     let remedy = "Check that this member and its peers can reach each other's peer addresses (see \
                           `dkv member list`). If they can, wait for it to catch up";
-    Some(Finding::new(address, Problem::StaleMember, reason, remedy))
-}
-
-/// The finding for a peer that a member refuses to talk to.
-fn refusal(peer: &RefusedPeer, members: &[Member]) -> Finding {
-    let (problem, reason, remedy) = match peer.kind() {
-        RefusalKind::OtherCluster => (Problem::SeveralClusters, OTHER_CLUSTER_CAUSES, CHOOSE),
-        RefusalKind::NotAdmitted => (Problem::StaleMember, peer.message.as_str(), REPLACE),
-    };
-    Finding::of_member(peer.member_id, members, problem, reason, remedy)
+    let finding = Finding::of_member(answer.member(), &answer.members, Problem::StaleMember, reason, remedy);
+    Some(Finding { place: address.to_owned(), ..finding })
 }
 
 /// The finding for a member that does not answer while the cluster has a leader.
@@ -360,7 +285,7 @@ fn clusters(answered: &[(&String, &Answer)]) -> Option<Finding> {
     let list: Vec<_> =
         clusters.iter().map(|(cluster, places)| format!("{cluster:016x} at {}", places.join(", "))).collect();
     let reason = format!("the members belong to different clusters: {}", list.join("; "));
-    (list.len() > 1).then(|| Finding::new("the cluster", Problem::SeveralClusters, reason, CHOOSE))
+    (list.len() > 1).then(|| Finding::new("the cluster", Problem::SeveralClusters, reason, CHOOSE_CLUSTER))
 }
 
 /// Whether two members of a cluster hold something else at the same entry, or at the same revision.
@@ -399,6 +324,7 @@ fn versions(answered: &[(&String, &Answer)]) -> Option<Finding> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::server::proto::dkv::Problems;
     use crate::server::proto::{ResponseHeader, StatusResponse};
 
     fn answer(cluster_id: u64, applied: u64, revision: i64, hash: u32) -> Answer {
@@ -420,8 +346,9 @@ mod tests {
         let places = ["a", "b"].map(str::to_owned);
         let found = |one: &Answer, other: &Answer| {
             let answered = [(&places[0], one), (&places[1], other)];
+            let kinds = [Problem::ReplicasDiffer, Problem::SeveralClusters];
             [differences(&answered), clusters(&answered)]
-                .map(|finding| finding.map(|finding| finding.problem))
+                .map(|finding| kinds.into_iter().find(|kind| finding.as_ref().is_some_and(|it| it.is(*kind))))
         };
         let one = answer(1, 10, 4, 7);
         assert_eq!(found(&one, &answer(1, 10, 4, 7)), [None, None]);
@@ -453,7 +380,7 @@ mod tests {
         let mut old = answer(1, 10, 4, 7);
         old.status.version = "3.5.13".to_owned();
         let finding = versions(&[(&place, &old), (&place, &answer(1, 10, 4, 7))]).expect("it is reported");
-        assert!(finding.problem.is_harmless());
+        assert!(finding.is_harmless());
     }
 
     #[test]
@@ -468,9 +395,9 @@ mod tests {
             findings.remove(0)
         };
         let silent = finding(1, &["a", "b"]);
-        assert_eq!(silent.label, "member b (1)");
+        assert_eq!(silent.body.subject, "member b (1)");
         assert_eq!(silent.place, "member 1");
-        let reason = finding(0, &["a", "b", ""]).reason;
+        let reason = finding(0, &["a", "b", ""]).body.reason;
         assert!(reason.contains("; member b (1): ") && reason.contains("; member 2: "), "{reason}");
     }
 }

@@ -2,6 +2,7 @@
 
 mod diagnosis;
 mod etcd;
+mod reported;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime};
@@ -16,7 +17,7 @@ use super::engines::MemberEngine;
 use super::groups::{self, Host};
 use super::legacy::{is_first_release, parse_legacy_status};
 use super::levels::LevelReport;
-use super::{Finding, regions, repair, upgrade};
+use super::{Finding, upgrade};
 use crate::cli::backups::BackupReport;
 use crate::core::host::address::Address;
 use crate::server::client::{self, Endpoints, NO_LEADER, Unreachable, call, call_with_metadata, is_denied};
@@ -103,36 +104,43 @@ pub(super) async fn examine(members: &Endpoints, findings: &mut Vec<Finding>) ->
                 *furthest = answer.status.raft_applied_index.max(*furthest);
             }
         }
-        let (found, is_transient) = diagnose(&answers, &reached);
+        let (mut found, mut is_transient) = diagnose(&answers, &reached);
+        let of_members = reported::collect(&answers);
+        is_transient |= of_members.iter().any(|finding| reported::may_be_past(finding, &answers));
         // Retry while a finding may be transient.
         if !is_transient || Instant::now() >= end {
-            findings.extend(found);
-            findings.extend(of_etcd);
-            findings.extend(upgrade::examine(before_upgrade(&answers), &members.credentials).await);
-            let furthest =
-                answers.values().flatten().max_by_key(|answer| answer.status.raft_applied_index)?;
-            let own = answers.values().flatten().filter(|answer| answer.cluster() == furthest.cluster());
-            let own: BTreeMap<_, _> = own.map(|answer| (answer.member(), answer)).collect();
-            let levels: Vec<_> =
-                own.values().map(|answer| (answer.member(), answer.problems.levels.as_ref())).collect();
-            findings
-                .extend(repair::examine(&furthest.problems, &furthest.members, |id| own.contains_key(&id)));
-            findings.extend(regions::placement(&furthest.problems, &furthest.members));
-            findings.extend(own.values().flat_map(|answer| regions::links(&answer.problems)));
-            let reports = Vec::from_iter(own.values().map(|it| (&it.status, &it.problems)));
-            let backups = BackupReport::of(&reports, &furthest.members);
-            findings.extend(backups.as_ref().and_then(diagnosis::missing_target));
-            return Some(RunningCluster {
-                backups,
-                shards: examine_groups(members, &answers, furthest, findings).await,
-                cluster: furthest.cluster(),
-                members: furthest.members.iter().map(|member| member.id).collect(),
-                levels: LevelReport::of(&furthest.members, &levels),
-                engines: own.values().map(|answer| answer.engine()).collect(),
-            });
+            found.extend(of_etcd);
+            found.extend(upgrade::examine(before_upgrade(&answers), &members.credentials).await);
+            let cluster = describe_cluster(members, &answers, &mut found).await;
+            findings.extend(reported::join(found, of_members));
+            return cluster;
         }
         sleep(PAUSE).await;
     }
+}
+
+/// The cluster as seen by the member with the highest applied index. Adds the findings of its backups and data groups.
+async fn describe_cluster(
+    members: &Endpoints,
+    answers: &Answers,
+    findings: &mut Vec<Finding>,
+) -> Option<RunningCluster> {
+    let furthest = answers.values().flatten().max_by_key(|answer| answer.status.raft_applied_index)?;
+    let own = answers.values().flatten().filter(|answer| answer.cluster() == furthest.cluster());
+    let own: BTreeMap<_, _> = own.map(|answer| (answer.member(), answer)).collect();
+    let levels: Vec<_> =
+        own.values().map(|answer| (answer.member(), answer.problems.levels.as_ref())).collect();
+    let reports = Vec::from_iter(own.values().map(|it| (&it.status, &it.problems)));
+    let backups = BackupReport::of(&reports, &furthest.members);
+    findings.extend(backups.as_ref().and_then(BackupReport::missing_target));
+    Some(RunningCluster {
+        backups,
+        shards: examine_groups(members, answers, furthest, findings).await,
+        cluster: furthest.cluster(),
+        members: furthest.members.iter().map(|member| member.id).collect(),
+        levels: LevelReport::of(&furthest.members, &levels),
+        engines: own.values().map(|answer| answer.engine()).collect(),
+    })
 }
 
 /// The addresses of the members that have, or may have, the earlier rules for certificates.

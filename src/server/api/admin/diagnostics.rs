@@ -2,17 +2,23 @@
 
 use std::collections::BTreeMap;
 
-use crate::core::auth::Summary;
 use crate::core::machine::{Level, Meta};
 use crate::server::api::backend::Backend;
 use crate::server::api::member::Member;
 use crate::server::node::PeerRefusal;
 use crate::server::node::client::Client;
 use crate::server::node::metrics::slowness::Part;
+use crate::server::node::monitor::verdict::Reader;
 use crate::server::node::quota::{Pressure, QuotaUsage};
 use crate::server::proto::dkv::{Levels, MemberState, Problems, RefusalKind, RefusedPeer};
 
-pub(crate) fn problems(Member { client, links, .. }: &Member, backend: &Backend) -> Problems {
+/// The problems with the verdict. Older commands read only the problems.
+pub(crate) fn report(member: &Member, backend: &Backend) -> Problems {
+    Problems { verdict: Some(member.client.verdict(Reader::Operator)), ..problems(member, backend) }
+}
+
+pub(crate) fn problems(member: &Member, backend: &Backend) -> Problems {
+    let client = &member.client;
     let refused_peers = client.refusals().into_iter().map(|(member, refusal)| {
         let kind = match refusal {
             PeerRefusal::OtherCluster => RefusalKind::OtherCluster,
@@ -56,8 +62,7 @@ pub(crate) fn problems(Member { client, links, .. }: &Member, backend: &Backend)
         members: members.collect(),
         auto_replace: settings.auto_replace,
         open_join: settings.open_join,
-        has_open_peer_port: Summary::of(&client.view()).is_ok_and(|auth| auth.is_enabled)
-            && links.as_ref().is_some_and(|links| !links.authenticates_peers()),
+        has_open_peer_port: member.has_open_peer_port(),
         levels: Some(levels),
         corruption: client.integrity().alarm().map(|alarm| alarm.to_string()),
         links: client.link_statuses(),
@@ -79,6 +84,7 @@ pub(crate) fn problems(Member { client, links, .. }: &Member, backend: &Backend)
         backup_directories: health.iter().flat_map(|health| health.directories()).collect(),
         oldest_revision: meta.map(|meta| meta.oldest_revision().0),
         release: Some(env!("CARGO_PKG_VERSION").to_owned()),
+        verdict: None,
     }
 }
 

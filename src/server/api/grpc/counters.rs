@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 use tonic::Code;
 
 use super::client_version::ClientVersion;
-use crate::server::api::observe::{Closures, Observers};
+use crate::server::api::observe::{Access, Closures, Observers, Outcomes};
 use crate::server::node::metrics::{Counter, Histogram};
 use crate::server::proto::method;
 
@@ -57,6 +57,7 @@ impl Outcome {
 #[derive(Debug)]
 pub(crate) struct Method {
     pub(crate) path: String,
+    pub(crate) access: Option<Access>,
     started: [Counter; ClientVersion::COUNT],
     /// Finished calls by status code.
     handled: [Counter; Code::Unauthenticated as usize + 1],
@@ -78,6 +79,7 @@ impl Method {
         let durations = std::array::from_fn(|_| Histogram::new(Duration::from_micros(625), 15));
         Method {
             path: path.to_owned(),
+            access: Access::of(path),
             started: Default::default(),
             handled: Default::default(),
             received: Default::default(),
@@ -140,6 +142,8 @@ pub(crate) struct Calls {
     pub(crate) received_bytes: Counter,
     pub(crate) sent_bytes: Counter,
     pub(crate) closures: Closures,
+    pub(crate) writes: Outcomes,
+    pub(crate) reads: Outcomes,
     /// When the server started.
     pub(crate) start: SystemTime,
     pub(crate) observers: Arc<Observers>,
@@ -159,6 +163,8 @@ impl Calls {
             received_bytes: Counter::default(),
             sent_bytes: Counter::default(),
             closures: Closures::default(),
+            writes: Outcomes::default(),
+            reads: Outcomes::default(),
             start: SystemTime::now(),
             observers,
         }

@@ -128,7 +128,9 @@ impl Intake {
         // Each function that took this future by value would copy it, and keep space for the copy.
         let work = pin!(async {
             let (message, _held) = self.read_in_time(body, &of_handler, &trace).await?;
+            let _waiting = trace.begin_wait();
             let reply = handle(message, of_handler).await?;
+            trace.note_reply();
             caller::recheck().map(|()| reply)
         });
         respond(call, share, work).await

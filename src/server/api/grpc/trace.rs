@@ -1,16 +1,18 @@
 //! What the parts of one call report about it, to the metrics and to the [observers](crate::server::api::observe).
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::client_version::ClientVersion;
 use super::counters::{Calls, Method};
-use crate::core::machine::RateLimit;
+use crate::core::machine::{Mode, RateLimit};
 use crate::server::api::member::rates::Meter;
-use crate::server::api::observe::{Described, Ending, Origin, Request, Subject};
+use crate::server::api::observe::{
+    Access, Described, Ending, Origin, Outcomes, Request, Subject, Waiting, is_members_fault,
+};
 
 static NO_SUBJECT: Subject = Subject::NONE;
 
@@ -27,6 +29,8 @@ pub(crate) struct Trace {
     paid_bytes: AtomicU64,
     /// Present if the replies count against a rate limit. A long stream replaces it, because limits change.
     meter: Mutex<Option<Meter>>,
+    /// Whether a failure is up to the client from now on: the member has its reply, or it is over its rate limit.
+    is_up_to_client: AtomicBool,
 }
 
 impl Trace {
@@ -48,6 +52,7 @@ impl Trace {
             sent_bytes: Default::default(),
             paid_bytes: Default::default(),
             meter: Default::default(),
+            is_up_to_client: Default::default(),
         }
     }
 
@@ -108,6 +113,9 @@ impl Trace {
     }
 
     pub(super) fn report_excess(&self, limit: &RateLimit) {
+        if limit.mode == Mode::Enforce {
+            self.is_up_to_client.store(true, Ordering::Relaxed);
+        }
         self.calls.observers.exceeded(&self.request(), limit);
     }
 
@@ -115,6 +123,34 @@ impl Trace {
         let request = self.request();
         self.method.ended(ending.code, request.subject.writes, ending.duration);
         self.calls.observers.ended(&request, ending);
+        let Some(outcomes) = self.outcomes() else { return };
+        if ending.code == Code::Ok {
+            outcomes.succeeded.add(1);
+        } else if !self.is_up_to_client.load(Ordering::Relaxed)
+            && is_members_fault(ending, self.subject.get().is_some())
+        {
+            outcomes.fail(ending);
+        }
+    }
+
+    /// Counts the call as waiting for the member, until the result is dropped.
+    pub(super) fn begin_wait(&self) -> Option<Waiting<'_>> {
+        self.outcomes().map(Outcomes::begin_wait)
+    }
+
+    /// Notes that the member has the reply.
+    pub(super) fn note_reply(&self) {
+        self.is_up_to_client.store(true, Ordering::Relaxed);
+    }
+
+    fn outcomes(&self) -> Option<&Outcomes> {
+        let writes = match self.method.access? {
+            Access::Read => false,
+            Access::Write => true,
+            // Most transactions write, and one that was refused unread does not say.
+            Access::Either => self.subject.get().is_none_or(|subject| subject.writes),
+        };
+        Some(if writes { &self.calls.writes } else { &self.calls.reads })
     }
 
     pub(super) fn request(&self) -> Request<'_> {

@@ -32,11 +32,11 @@ use http::{Request, Response, Version};
 use tonic::body::Body;
 
 use self::descriptors::Limits;
-use super::backstop;
 use super::grpc::{RequestBody, is_grpc};
 use super::options::Options;
 use super::router::Router;
 use super::web::Web;
+use super::{backstop, verdict};
 use crate::server::node::client::Client;
 
 /// How long a connection may take for its TLS handshake, for its first bytes, and then for HTTP/2's preface or the header
@@ -73,6 +73,7 @@ impl Api {
     /// The API of the server that `client` leads to, in the cluster with this id.
     pub(crate) fn with_options(client: Client, cluster: u64, options: Options) -> Api {
         let router = Arc::new(Router::new(client, cluster, options.clone()));
+        verdict::contribute(&router);
         let web = Web::new(Arc::clone(&router), &options);
         let connections = Limits::of_process(options.worker_descriptors);
         Api { router, options, web, connections }

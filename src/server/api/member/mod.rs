@@ -93,6 +93,12 @@ impl Member {
         self.credentials.is_some()
     }
 
+    /// Whether authentication is on, although this member does not verify the certificates of its peers.
+    pub(crate) fn has_open_peer_port(&self) -> bool {
+        self.client.accounts().is_enabled
+            && self.links.as_ref().is_some_and(|links| !links.authenticates_peers())
+    }
+
     /// Whether the common name of a client's certificate identifies the client.
     pub(crate) fn names_certificates(&self) -> bool {
         self.credentials.as_ref().is_some_and(|credentials| credentials.names_users)

@@ -95,6 +95,10 @@ impl Closures {
         }
     }
 
+    pub(crate) fn count(&self, closure: Closure) -> u64 {
+        self.0[closure as usize].get()
+    }
+
     /// The label and the count of each reason.
     pub(crate) fn counts(&self) -> impl Iterator<Item = (&'static str, u64)> {
         Closure::ALL.into_iter().map(|closure| (closure.label(), self.0[closure as usize].get()))

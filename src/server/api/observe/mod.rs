@@ -5,6 +5,7 @@
 //! | `subject` | the keys or names that a request is about, without its values and passwords |
 //! | `request` | one request, and whether it is a change or a security event |
 //! | `warnings` | slow requests, security events and requests over a rate limit in the member's log |
+//! | `outcomes` | counts the reads and writes that succeed, fail and wait, for the verdict |
 //! | `closures` | counts and logs the connections that end at a limit |
 //! | `audit` | the audit log |
 //! | `collector`, `spans`, `no_spans` | distributed tracing |
@@ -17,6 +18,7 @@ mod closures;
 mod collector;
 #[cfg(not(feature = "traces"))]
 mod no_spans;
+mod outcomes;
 mod request;
 #[cfg(feature = "traces")]
 mod spans;
@@ -31,6 +33,7 @@ pub(crate) use self::closures::{Closure, Closures};
 pub(crate) use self::collector::Collector;
 #[cfg(not(feature = "traces"))]
 pub(crate) use self::no_spans::{Span, Spans};
+pub(crate) use self::outcomes::{Access, Outcomes, Waiting, is_members_fault};
 pub(crate) use self::request::{Ending, Origin, Request};
 #[cfg(feature = "traces")]
 pub(crate) use self::spans::{Span, Spans};

@@ -10,6 +10,7 @@ use super::TakeoverService;
 use super::check::alarm_obstacle;
 use super::session::{exceeds_quota, propose};
 use super::switch::{cancel, lift_fences};
+use crate::core::health;
 use crate::core::kv::View;
 use crate::core::takeover::{AccountsMark, Command, Phase, State, TakeoverError};
 use crate::server::api::errors;
@@ -91,6 +92,17 @@ impl TakeoverService {
             cancelled: state.cancelled,
             ..TakeoverStatus::default()
         }
+    }
+
+    /// The same for the verdict.
+    pub(crate) fn observe(&self) -> health::Takeover {
+        let phase = self.member.client.phase();
+        // Most clusters have no takeover, and need not decode its state.
+        if !phase.is_mirror() {
+            return health::Takeover { phase, ..health::Takeover::default() };
+        }
+        let lost_contact = self.member.source.problem.get();
+        health::Takeover { phase, lost_contact, problems: self.own_status().problems }
     }
 
     /// Fails unless a takeover was started. An older member could not read its commands.

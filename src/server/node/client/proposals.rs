@@ -100,7 +100,7 @@ impl Client {
     fn encode(&self, command: &impl Proposal, caller: &Caller) -> (Bytes, Verdict) {
         let view = self.latest();
         let entry = command.entry(&*view, caller, clock_micros).expect("the Meta table is in memory");
-        (entry.into(), if command.needs_quota() { self.verdict(&view) } else { Verdict::Admit })
+        (entry.into(), if command.needs_quota() { self.quota_verdict(&view) } else { Verdict::Admit })
     }
 
     /// Proposes an entry that has the reply of a `P`, if the quota admits it.
@@ -124,7 +124,7 @@ impl Client {
     }
 
     /// What the quota says about a put.
-    fn verdict(&self, view: &SharedEngine) -> Verdict {
+    fn quota_verdict(&self, view: &SharedEngine) -> Verdict {
         self.config.quota.decide(view.usage(), view.position().revision, || meta(view).compacted)
     }
 
@@ -155,7 +155,7 @@ impl Client {
         let decided = async {
             loop {
                 sleep(QUOTA_POLL).await;
-                let verdict = self.verdict(&self.latest());
+                let verdict = self.quota_verdict(&self.latest());
                 if verdict != Verdict::Wait {
                     return verdict;
                 }

@@ -9,6 +9,7 @@ use std::{fmt, io};
 
 pub use self::saved_positions as told;
 use crate::core::codec::{DecodeError, Reader, Writer};
+pub(crate) use crate::core::health::OTHER_CLUSTER_CAUSES;
 pub use crate::core::host::admission::LogPosition as Held;
 use crate::core::host::admission::{
     Admission, Answer, Claim, Identity, Incarnation, LogPosition, Permit, Record, Refusal,
@@ -28,12 +29,6 @@ const MAGIC: &[u8; 8] = b"DKVTOLD1";
 /// Explains that a member of another cluster answered. `dkv doctor` of release 0.1.0 compares this text.
 pub const OTHER_CLUSTER: &str =
     "a member of another cluster is there; all that found one have the same names and the same token";
-
-/// What the log and `dkv doctor` say in the place of [`OTHER_CLUSTER`].
-pub(crate) const OTHER_CLUSTER_CAUSES: &str = "a member of another cluster is there. New members must agree on the names \
-    in --initial-cluster, on --initial-cluster-token and on --shards. Restored members also need the same backup, \
-    --revision and --bump-revision: restore the member that differs again. After a recovery, the other members need \
-    empty data directories";
 
 /// Why this member does not talk to a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -3,11 +3,9 @@
 use tokio::sync::{Mutex, watch};
 
 use super::Counter;
+pub(crate) use crate::core::health::REPLACE_CORRUPT as REMEDY;
 use crate::core::kv::Revision;
 use crate::core::shard::GroupId;
-
-/// What the operator does about the alarm.
-pub(crate) const REMEDY: &str = "Stop the member, move its data directory away, and start it with --replace";
 
 /// The alarm `CORRUPT`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

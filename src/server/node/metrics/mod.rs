@@ -7,6 +7,7 @@
 
 pub(crate) mod activity;
 pub(crate) mod backups;
+pub(crate) mod health;
 pub(crate) mod integrity;
 pub(crate) mod peers;
 pub(crate) mod pullers;
@@ -20,6 +21,7 @@ use std::time::Duration;
 
 use self::activity::Activity;
 use self::backups::BackupHealth;
+use self::health::Health;
 use self::integrity::Integrity;
 use self::peers::SharedPeerProgress;
 use self::pullers::Pullers;
@@ -67,9 +69,11 @@ impl Default for Traffic {
 }
 
 /// What has become of this member's connections to one peer.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct ConnectionHistory {
     pub(crate) is_up: bool,
+    /// Why the latest attempt failed, until one succeeds.
+    pub(crate) failure: Option<String>,
     pub(crate) losses: u64,
     pub(crate) failed_attempts: u64,
 }
@@ -132,6 +136,7 @@ pub struct Metrics {
     pub(crate) early_compactions: Counter,
     /// Is set if the member has a target for backups.
     pub(crate) backups: OnceLock<Arc<BackupHealth>>,
+    pub(crate) health: Health,
     pub(crate) integrity: Integrity,
     pub(crate) pullers: Pullers,
     pub(crate) slowness: Slowness,
@@ -160,6 +165,7 @@ impl Default for Metrics {
             quorum_reads: Counter::default(),
             early_compactions: Counter::default(),
             backups: OnceLock::new(),
+            health: Health::default(),
             integrity: Integrity::default(),
             pullers: Pullers::default(),
             slowness: Slowness::default(),
@@ -194,7 +200,7 @@ impl Metrics {
     }
 
     pub(crate) fn connection_to(&self, member: NodeId) -> ConnectionHistory {
-        self.connections.lock().expect("the lock is not poisoned").get(&member).copied().unwrap_or_default()
+        self.connections.lock().expect("the lock is not poisoned").get(&member).cloned().unwrap_or_default()
     }
 
     /// Whether a peer has accepted this member's connection, although no peer has ever sent it a packet.

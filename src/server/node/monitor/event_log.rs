@@ -1,4 +1,5 @@
-//! Logs changes of the cluster: the leader, the members, and the followers that a leader cannot reach. Also logs checkpoints.
+//! Logs changes of the cluster: the leader, the members, and the followers that need a snapshot. Also logs checkpoints.
+//! A leader also notes here which followers are silent, for its metrics and its verdict.
 //!
 //! A change of the leader is logged at once. The rest is polled, so a change that is undone between two polls is not
 //! logged.
@@ -21,7 +22,7 @@ use crate::server::node::status::Follower;
 /// The time between two polls.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// A silent follower or a missing leader is logged after this time.
+/// A follower counts as silent after this time.
 const SILENCE: Duration = Duration::from_secs(3);
 
 /// The line for a new checkpoint, up to its index. `dkv torture` counts these lines.
@@ -41,10 +42,6 @@ struct ClusterState {
     own: NodeId,
     term: Term,
     leader: Option<NodeId>,
-    /// There has been no leader for [`SILENCE`].
-    lacks_leader: bool,
-    /// This member's peer address, if it lacks a leader and its peers seem unable to reach it.
-    unreached_address: Option<String>,
     /// Each member's name, and whether it votes.
     members: BTreeMap<NodeId, (String, bool)>,
     /// The followers, if this member leads.
@@ -53,21 +50,19 @@ struct ClusterState {
     checkpoint: Option<Index>,
 }
 
-/// When each follower and a leader were last seen, and the time of the last poll.
+/// When each follower was last seen, and the time of the last poll.
 struct LastContact {
     members: BTreeMap<NodeId, Instant>,
-    leader: Instant,
     polled: Instant,
 }
 
-/// Logs the changes in this server's cluster. `advertised` is the server's peer address.
-pub(crate) async fn watch<N>(client: &Client, advertised: &str, log: &impl Fn(Level, &str)) -> N {
-    let now = Instant::now();
-    let mut heard = LastContact { members: BTreeMap::new(), leader: now, polled: now };
+/// Logs the changes in this server's cluster.
+pub(crate) async fn watch<N>(client: &Client, log: &impl Fn(Level, &str)) -> N {
+    let mut heard = LastContact { members: BTreeMap::new(), polled: Instant::now() };
     let mut before = ClusterState::default();
     let mut contact = client.contact_changes();
     loop {
-        let now = poll(client, advertised, &mut heard).await;
+        let now = poll(client, &mut heard).await;
         now.changes_since(&before).into_iter().for_each(|(level, line)| log(level, &line));
         before = now;
         tokio::select! {
@@ -78,15 +73,12 @@ pub(crate) async fn watch<N>(client: &Client, advertised: &str, log: &impl Fn(Le
     }
 }
 
-async fn poll(client: &Client, advertised: &str, heard: &mut LastContact) -> ClusterState {
+async fn poll(client: &Client, heard: &mut LastContact) -> ClusterState {
     let RaftStatus { id: own, term, leader, .. } = *client.raft_status();
     let now = Instant::now();
     // Whoever was paused himself has missed everybody, and nobody is to blame.
     let was_paused = now - heard.polled > SILENCE / 2;
     heard.polled = now;
-    if leader.is_some() || was_paused {
-        heard.leader = now;
-    }
     let name = |Listed { id, note, is_learner }| {
         let name = if note.name.is_empty() { format!("member {id:x}") } else { note.name };
         (id, (name, !is_learner))
@@ -112,15 +104,10 @@ async fn poll(client: &Client, advertised: &str, heard: &mut LastContact) -> Clu
         };
         (member, link)
     });
-    let lacks_leader = heard.leader.elapsed() >= SILENCE;
-    // Only the peers see their connections fail, and the operator reads the log of the member that does not serve.
-    let is_unreached = lacks_leader && client.metrics().has_only_outgoing_connections();
     ClusterState {
         own,
         term,
         leader,
-        lacks_leader,
-        unreached_address: is_unreached.then(|| advertised.to_owned()),
         links: links.collect(),
         checkpoint,
         members: client.members().into_iter().map(name).collect(),
@@ -149,17 +136,6 @@ impl ClusterState {
             }
             None => {}
         }
-        if self.lacks_leader && !before.lacks_leader {
-            let line = "no leader: writes and linearizable reads fail until one is elected".to_owned();
-            lines.push((Level::WARN, line));
-        }
-        if let (None, Some(address)) = (&before.unreached_address, &self.unreached_address) {
-            let line = format!(
-                "this member reaches its peers, but has received nothing from them: check that they can reach its peer \
-                 address {address}, and see their logs"
-            );
-            lines.push((Level::WARN, line));
-        }
         for (id, (_, votes)) in &self.members {
             let change = match before.members.get(id) {
                 // What there is in the beginning is no change.
@@ -175,16 +151,16 @@ impl ClusterState {
         let gone = before.members.keys().filter(|id| !self.members.contains_key(id));
         lines.extend(gone.map(|id| (Level::INFO, format!("{} was removed", name(id)))));
         for (id, link) in &self.links {
-            let (level, change) = match (before.links.get(id).unwrap_or(&Link::Healthy), link) {
+            let change = match (before.links.get(id).unwrap_or(&Link::Healthy), link) {
                 (before, link) if before == link => continue,
-                (_, Link::Silent) => (Level::WARN, "is not responding"),
                 (_, Link::ReceivingSnapshot) => {
-                    (Level::INFO, "is behind the start of the log; sending it a snapshot or archived entries")
+                    "is behind the start of the log; sending it a snapshot or archived entries"
                 }
-                (Link::ReceivingSnapshot, Link::Healthy) => (Level::INFO, "has reached the log again"),
-                (_, Link::Healthy) => (Level::WARN, "is responding again"),
+                (Link::ReceivingSnapshot, Link::Healthy) => "has reached the log again",
+                // A silent follower is a finding, which the verdict logs.
+                _ => continue,
             };
-            lines.push((level, format!("{} {change}", name(id))));
+            lines.push((Level::INFO, format!("{} {change}", name(id))));
         }
         if let Some((_, index)) = before.checkpoint.zip(self.checkpoint).filter(|(old, new)| old < new) {
             lines.push((Level::INFO, format!("{CHECKPOINT}{index}")));
@@ -208,30 +184,13 @@ mod tests {
     fn changes_are_logged_once() {
         let with = |state: ClusterState, link| ClusterState { links: [(NodeId(2), link)].into(), ..state };
         let both = [(1, true), (2, true)];
-        let unreached = ClusterState {
-            lacks_leader: true,
-            unreached_address: Some("a:1".to_owned()),
-            ..state(None, 9, &both)
-        };
         let story = [
             (state(None, 0, &both), vec![]),
             (state(Some(2), 1, &both), vec!["following leader n2 in term 1"]),
             (state(Some(2), 1, &both), vec![]),
             (state(None, 2, &both), vec!["lost the leader in term 2"]),
-            (
-                ClusterState { lacks_leader: true, ..state(None, 9, &both) },
-                vec!["no leader: writes and linearizable reads fail until one is elected"],
-            ),
-            (
-                unreached.clone(),
-                vec![
-                    "this member reaches its peers, but has received nothing from them: check that they can reach its \
-                     peer address a:1, and see their logs",
-                ],
-            ),
-            (unreached, vec![]),
             (with(state(Some(1), 10, &both), Link::Healthy), vec!["became leader in term 10"]),
-            (with(state(Some(1), 10, &both), Link::Silent), vec!["n2 is not responding"]),
+            (with(state(Some(1), 10, &both), Link::Silent), vec![]),
             (
                 with(state(Some(1), 10, &[(1, true), (2, true), (3, false)]), Link::ReceivingSnapshot),
                 vec![

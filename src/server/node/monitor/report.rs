@@ -1,22 +1,21 @@
 //! A member's status in JSON. The client port serves it as `/status`, and peers ask for it over the peer port.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use serde::Serialize;
 use serde_json::Value;
 use x509_parser::time::ASN1Time;
 
 use super::digest::{Digests, is_too_large_to_hash};
-use crate::core::auth::Summary;
+use super::verdict::Reader;
 use crate::core::kv::View;
+use crate::core::takeover::Phase;
 use crate::server::node::Liveness;
 use crate::server::node::client::Client;
 use crate::server::node::metrics::activity::recent::{Requests, Usage};
 use crate::server::node::quota::QuotaUsage;
 use crate::server::node::status::Follower;
-use crate::server::node::storage::engine::SharedEngine;
-use crate::server::proto::dkv::{BackupStatus, LinkStatus};
+use crate::server::proto::dkv::{BackupStatus, Finding, LinkStatus};
 use crate::server::tls::expiry::{self, Kind};
 
 /// The body of `/status`.
@@ -64,6 +63,11 @@ struct MemberStatus {
     uptime_seconds: Option<u64>,
     /// Empty without TLS.
     certificates: Vec<Expiry>,
+    /// `healthy`, or the highest severity of a finding. Releases up to 0.1.3 lack this field and the following ones.
+    verdict: String,
+    findings: Vec<Finding>,
+    /// The phase of a takeover from etcd, if one was started.
+    takeover: Option<&'static str>,
 }
 
 /// The earliest expiry in a TLS file.
@@ -103,6 +107,9 @@ struct ListedMember {
     spare: bool,
     /// Releases up to 0.1.2 lack it.
     votes: bool,
+    /// Releases up to 0.1.3 lack the URLs.
+    peer_urls: Vec<String>,
+    client_urls: Vec<String>,
 }
 
 #[derive(Serialize)]
@@ -146,10 +153,7 @@ impl Reporter {
         let position = view.position();
         // Anyone may read the status, and could test guesses of a value against the hash.
         let is_hash_hidden = self.client.accounts().is_enabled;
-        // A member that replays the log may not have reached the entry that has turned authentication on.
-        let is_open =
-            |view: Arc<SharedEngine>| Summary::of(&*view).is_ok_and(|accounts| !accounts.is_enabled);
-        let shows_hash = self.client.servable_view().is_some_and(is_open);
+        let shows_hash = self.client.is_open();
         let digest = shows_hash.then(|| self.digests.latest(position.applied.index));
         let followers = status.followers.iter().map(|(id, follower)| {
             let Follower { matched, heard, takes_snapshot } = *follower;
@@ -163,6 +167,8 @@ impl Reporter {
             liveness: liveness.get(&member.id).unwrap_or(&Liveness::Unknown).to_string(),
             spare: self.client.is_spare(member.id),
             votes: !member.is_learner,
+            peer_urls: member.note.peer_urls,
+            client_urls: member.note.client_urls,
         });
         let recent = &self.client.metrics().activity.recent;
         let mut backups = self.client.metrics().backups.get().map(|health| health.status());
@@ -170,7 +176,12 @@ impl Reporter {
         if !shows_hash && let Some(BackupStatus { problem: Some(problem), .. }) = &mut backups {
             "backups are failing, and `dkv doctor` shows why".clone_into(problem);
         }
+        let verdict = self.client.verdict(Reader::Anyone);
+        let phase = self.client.phase();
         let report = MemberStatus {
+            verdict: verdict.name,
+            findings: verdict.findings,
+            takeover: (phase != Phase::None).then(|| phase.name()),
             backups,
             members: members.collect(),
             links: self.client.link_statuses(),

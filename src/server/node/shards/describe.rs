@@ -9,6 +9,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::{Shards, local, waiting};
+use crate::core::health::{self, Observations};
 use crate::core::host::metadata::Listed;
 use crate::core::kv::View;
 use crate::core::machine::Meta;
@@ -34,9 +35,6 @@ fn state_of(group: GroupId, client: &Client, voters: Vec<u64>) -> ReplicaState {
     };
     let store = StoreStatus::of(&view).ok();
     let arrival = store.as_ref().and_then(StoreStatus::last_arrival).unwrap_or_default();
-    let stalls = client.stalls().into_iter().map(|stall| stall.to_string());
-    let refusals =
-        client.refusals().into_iter().map(|(peer, why)| format!("replica {peer:x} is refused: {why}"));
     ReplicaState {
         group: group.0.into(),
         is_leader: role.is_leader,
@@ -52,7 +50,7 @@ fn state_of(group: GroupId, client: &Client, voters: Vec<u64>) -> ReplicaState {
         records: summary.records,
         received_keys: summary.received_keys,
         lacks_space: !client.has_space() || client.quota_usage() == QuotaUsage::Full,
-        problems: stalls.chain(client.metrics().snapshot_faults.current()).chain(refusals).collect(),
+        problems: client.replica_problems(),
         cache_bytes: if view.is_on_disk() { client.cache_bytes() } else { 0 },
         has_copy: store.as_ref().is_some_and(StoreStatus::has_copy),
         has_suspended_slots: store.is_some_and(|store| store.suspended().is_some()),
@@ -103,6 +101,25 @@ impl Shards {
             states.push(state_of(group, &client, voters));
         }
         states
+    }
+
+    /// Adds the map and this member's replicas to its observations. This asks no other member.
+    pub(crate) fn observe(&self, observations: &mut Observations) {
+        let mut shards = health::Shards::default();
+        for (group, placement) in self.map().iter().flat_map(|map| &map.groups) {
+            let observed = health::Group {
+                slots: if placement.slots.is_empty() { String::new() } else { placement.slots.to_string() },
+                holders: placement.holders().collect(),
+                vacancies: placement.vacancies(),
+                is_unsettled: placement.unsettled.is_some(),
+            };
+            shards.groups.insert(group.0.into(), observed);
+        }
+        for (group, client) in self.replicas() {
+            shards.replicas.insert(group.0.into(), client.observe_replica());
+            client.observe_shared_parts(observations);
+        }
+        observations.shards = Some(shards);
     }
 
     pub(super) fn own_states(&self) -> ReplicaStates {

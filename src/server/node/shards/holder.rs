@@ -240,7 +240,7 @@ impl Held {
         Some(async move {
             let log = |level, line: &str| launcher.log(group, level, line);
             let shutdown = async { drop(stop.changed().await) };
-            let ended = server.with_own_task().try_run(log, shutdown).await;
+            let ended = server.with_own_task().without_verdict().try_run(log, shutdown).await;
             shards.replicas.write().expect("no holder panics").remove(&group);
             (group, ended)
         })

@@ -152,6 +152,35 @@ pub struct Problems {
     pub holds_history: bool,
     #[prost(uint64, optional, tag = "44")]
     pub reached_leases_max: ::core::option::Option<u64>,
+    #[prost(message, optional, tag = "45")]
+    pub verdict: ::core::option::Option<Verdict>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Verdict {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "2")]
+    pub findings: ::prost::alloc::vec::Vec<Finding>,
+}
+#[derive(serde::Serialize, Clone, PartialEq, ::prost::Message)]
+pub struct Finding {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub severity: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub subject: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub reason: ::prost::alloc::string::String,
+    #[prost(string, tag = "5")]
+    pub remedy: ::prost::alloc::string::String,
+    #[prost(string, tag = "6")]
+    pub since: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "7")]
+    pub age_seconds: u64,
+    #[prost(uint64, optional, tag = "8")]
+    #[serde(skip)]
+    pub member_id: ::core::option::Option<u64>,
 }
 #[derive(serde::Serialize, Clone, PartialEq, ::prost::Message)]
 pub struct BackupStatus {

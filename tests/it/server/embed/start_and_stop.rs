@@ -423,7 +423,7 @@ fn a_full_disk_refuses_writes_at_once_and_takes_them_when_there_is_room() {
     member.await_log("the disk is full");
 
     fs::remove_file(&ballast).expect("the ballast exists");
-    member.await_log("the disk has free space again");
+    member.await_log("full disk has ended");
     assert_eq!(member.run(&["put", "key", "small"]), (true, "OK\n".to_owned()));
 }
 
@@ -442,7 +442,7 @@ fn a_member_with_too_many_keys_refuses_puts_until_some_are_deleted() {
         assert!(!succeeded && output.contains(exceeded), "{refused:?}: {output}");
     }
     assert_eq!(member.run(&["get", "key0"]), (true, format!("key0\n{value}\n")), "reads still work");
-    member.await_log("puts are refused, deletes and reads still work");
+    member.await_log("the member rejects puts: its store uses");
     let found = dkv(&["doctor", &member.address]).output().unwrap_or_else(|error| panic!("{error}"));
     let found = String::from_utf8_lossy(&found.stdout).into_owned();
     assert!(found.contains("full store") && !found.contains("full disk"), "{found}");
@@ -450,7 +450,7 @@ fn a_member_with_too_many_keys_refuses_puts_until_some_are_deleted() {
     for key in ["key1", "key2"] {
         assert_eq!(member.run(&["del", key]), (true, "1\n".to_owned()));
     }
-    member.await_log("the store is below --quota-backend-bytes again");
+    member.await_log("full store has ended");
     assert_eq!(member.run(&["put", "key1", "small"]), (true, "OK\n".to_owned()));
 }
 

@@ -74,7 +74,7 @@ async fn the_smallest_quota_stops_puts_at_every_member() {
 
     // The refusals go on while the small member is down, so the others must explain them.
     drop(small);
-    large.await_log("the store has reached the quota of a smaller member");
+    large.await_log("the member rejects puts, because a smaller member has a quota");
     assert!(
         large.doctor().contains("because a smaller member has a quota of 4000000 bytes"),
         "{}",

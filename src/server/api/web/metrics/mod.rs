@@ -17,6 +17,7 @@ mod links;
 mod memory;
 pub(crate) mod probes;
 mod requests;
+mod verdict;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -91,13 +92,19 @@ fn render(group: Option<GroupId>, collector: Box<dyn Collector>) -> String {
 fn merge(bodies: &[String]) -> String {
     let mut families = Vec::<String>::new();
     let mut positions = BTreeMap::new();
-    for family in bodies.iter().flat_map(|body| body.split("# HELP ").skip(1)) {
-        let mut lines = family.splitn(3, '\n');
-        let help = lines.next();
-        let samples = lines.nth(1).unwrap_or_default();
-        match *positions.entry(help).or_insert(families.len()) {
-            at if at < families.len() => families[at].push_str(samples),
-            _ => families.push(format!("# HELP {family}")),
+    let mut current = 0;
+    let mut is_new = false;
+    // A label may have any text but a line break, so only the start of a line tells what the line is.
+    for line in bodies.iter().flat_map(|body| body.split_inclusive('\n')) {
+        if line.starts_with("# HELP ") {
+            current = *positions.entry(line).or_insert(families.len());
+            is_new = current == families.len();
+            if is_new {
+                families.push(String::new());
+            }
+        }
+        if is_new || !line.starts_with('#') {
+            families[current].push_str(line);
         }
     }
     families.concat()
@@ -203,6 +210,7 @@ impl Collector for MemberMetrics {
         links::export(out, &self.client)?;
         limits::export(out, &self.router.member)?;
         memory::export(out, &self.router.intake.budget)?;
+        verdict::export(out, &self.client)?;
         self.shards.iter().try_for_each(|shards| sharding(out, shards, self.client.raft_status().id))?;
         self.grpc(out)?;
         self.probes.export(out)?;

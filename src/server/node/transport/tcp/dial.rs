@@ -319,6 +319,7 @@ impl Dialer {
                     // The dial may hang at the address of the peer's previous run.
                     () = contact.restarted(seen) => Err(io::ErrorKind::TimedOut.into()),
                 };
+                let failure = opened.as_ref().err().map(explain);
                 let warning = match opened {
                     Ok((link, Verdict::Accepted(version))) => {
                         if found_other_cluster {
@@ -328,7 +329,10 @@ impl Dialer {
                             tracing::info!("connected to peer {address}");
                         }
                         drop(self.admission.push(Command::HearAcceptance(to)));
-                        self.process.metrics.note_connection(to, |history| history.is_up = true);
+                        self.process.metrics.note_connection(to, |history| {
+                            history.is_up = true;
+                            history.failure = None;
+                        });
                         return Some(PeerLink { link, version, route, seen });
                     }
                     Ok((_, Verdict::Unavailable(reason))) => Some(reason),
@@ -350,6 +354,10 @@ impl Dialer {
                     Err(error) if self.first.is_none() && outage.is_lasting() => Some(explain(&error)),
                     Err(error) => tls::explain(&error),
                 };
+                if let Some(reason) = failure.or(warning.clone()).filter(|reason| !reason.is_empty()) {
+                    let failure = Some(format!("{address}: {reason}"));
+                    self.process.metrics.note_connection(to, |history| history.failure = failure);
+                }
                 // Only one lane warns.
                 if lane == Lane::Control
                     && let Some(warning) = warning.and_then(|reason| outage.warning(&address, &reason))

@@ -213,11 +213,7 @@ async fn members_on_slow_disks_serve_and_name_the_cause() {
     for member in members {
         eventually_async("the warning", async || {
             drop(StalledDisk.tolerate(members[0].put().await));
-            member
-                .log
-                .lock()
-                .expect("the lock is not poisoned")
-                .contains("the disk is slow: syncs of the log take")
+            member.log.lock().expect("the lock is not poisoned").contains("syncs of the log take")
         })
         .await;
         assert!(member.get("/metrics").await.contains("\ndkv_slow_disk 1\n"));
@@ -251,8 +247,7 @@ async fn writes_to_other_files_do_not_hide_a_hung_log() {
     let is_reported = async || {
         drop(StalledDisk.tolerate(other.put().await));
         let log = hung.log.lock().expect("the lock is not poisoned");
-        log.rfind("the log thread has made no progress")
-            > log.rfind("the log thread is making progress again")
+        log.rfind("the log thread has made no progress") > log.rfind("stalled thread has ended")
     };
     eventually_async("a reported stall", is_reported).await;
     // The report must outlast the writes to the other file. One from before the fault may end meanwhile.

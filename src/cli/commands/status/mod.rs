@@ -1,6 +1,8 @@
-//! `dkv status`: prints the leader, term and progress that each member reports.
+//! `dkv status`: prints the leader, term and progress that each member reports, and then the verdict.
 //!
 //! In a sharded cluster these describe the meta group, and the data groups follow.
+
+mod verdict;
 
 use std::process::ExitCode;
 
@@ -8,16 +10,20 @@ use serde::Serialize;
 use tokio::task::JoinError;
 use tonic::Code;
 
+use self::verdict::ClusterVerdict;
 use super::geo;
 use crate::cli::backups::BackupReport;
 use crate::cli::cluster::{self, Target};
+use crate::cli::findings::{self, Finding};
 use crate::cli::output::member_table::{self, Column, Row};
 use crate::cli::output::table::size;
 use crate::cli::output::{FAILED, warn};
 use crate::cli::request::{RequestOptions, leader_id, run};
 use crate::cli::shards::list;
 use crate::server::client::{ClientError, Endpoints, submit};
-use crate::server::proto::dkv::{BackupStatus, ClusterReport, GeoStatus, LinkStatus, Problems, ReplicaState};
+use crate::server::proto::dkv::{
+    self, BackupStatus, ClusterReport, GeoStatus, LinkStatus, Problems, ReplicaState,
+};
 use crate::server::proto::sentences::read_refusal;
 use crate::server::proto::{Member, StatusRequest, StatusResponse, method};
 
@@ -57,6 +63,9 @@ enum StatusJson<'a> {
         size_in_use_bytes: i64,
         quota_bytes: Option<i64>,
         problems: &'a [String],
+        /// `None` if the server is etcd, or does not tell this user.
+        verdict: Option<&'static str>,
+        findings: Vec<&'a dkv::Finding>,
         oldest_revision: Option<u64>,
         backups: Option<&'a BackupStatus>,
         /// The member's replicas, in a sharded cluster.
@@ -87,6 +96,10 @@ struct Answer {
     geo: Option<GeoStatus>,
     /// What dkv reports beyond etcd's status.
     details: Option<Problems>,
+    /// What follows from the details. If there are none, why not.
+    findings: Result<Vec<Finding>, String>,
+    /// How many members it knows, if it was asked for them.
+    member_count: usize,
 }
 
 impl Answer {
@@ -112,16 +125,25 @@ fn problem(error: &str, members: &[Member]) -> String {
     }
 }
 
-/// How far back the history goes and, for a whole cluster, how its backups are doing.
-fn recovery_lines(answers: &[Answer], is_whole_cluster: bool) -> String {
+/// What the members that have answered know of the backups.
+fn backup_report(answers: &[Answer]) -> Option<BackupReport> {
     let members =
         Vec::from_iter(answers.iter().filter_map(|it| it.status.as_ref().ok().zip(it.details.as_ref())));
+    BackupReport::of(&members, &known_members(answers))
+}
+
+/// How far back the history goes, and how the backups are doing.
+fn recovery_lines(answers: &[Answer], is_whole_cluster: bool) -> String {
     // A member that lags may not have applied the latest compaction.
-    let oldest = members.iter().filter_map(|(_, problems)| problems.oldest_revision).max();
+    let oldest = answers.iter().filter_map(|answer| answer.details.as_ref()?.oldest_revision).max();
     let mut lines = String::from_iter(oldest.map(|oldest| format!("History: back to revision {oldest}.\n")));
-    // A follower does not know of the leader's backups.
-    if is_whole_cluster && let Some(report) = BackupReport::of(&members, &known_members(answers)) {
-        lines += &format!("{report}{}", report.problem_lines());
+    // A follower does not know of its leader's backups. A member without a leader looks them up.
+    let lacks_leader =
+        answers.iter().all(|answer| answer.status.as_ref().is_ok_and(|status| status.leader == 0));
+    if let Some(report) =
+        backup_report(answers).filter(|it| is_whole_cluster || (lacks_leader && it.has_age()))
+    {
+        lines += &report.to_string();
     }
     lines
 }
@@ -211,6 +233,8 @@ fn to_json<'a>(answer: &'a Answer, report: Option<&'a ClusterReport>) -> StatusJ
         size_in_use_bytes: status.db_size_in_use,
         quota_bytes: quota(status),
         problems: &status.errors,
+        verdict: answer.findings.as_ref().ok().map(|found| findings::severity(found).verdict()),
+        findings: answer.findings.iter().flatten().map(|finding| &finding.body).collect(),
         oldest_revision: details.as_ref().and_then(|it| it.oldest_revision),
         backups: details.as_ref().and_then(|it| it.backups.as_ref()),
         links: geo.as_ref().map(|geo| &geo.links),
@@ -242,25 +266,44 @@ async fn query(endpoint: Endpoints, Target { member, address, obstacle }: Target
             .await
             .map_err(|it| it.to_string()),
     };
-    let mut answer = Answer { address, member, status, leader_name: None, geo: None, details: None };
+    let findings = Err(String::new());
+    let mut answer = Answer {
+        address,
+        member,
+        status,
+        leader_name: None,
+        geo: None,
+        details: None,
+        findings,
+        member_count: 0,
+    };
     let Ok(status) = &answer.status else { return answer };
     let address = &answer.address;
     // A learner of etcd refuses this call. Its row then has ids in the place of names.
-    if answer.member.is_none()
-        && let Ok(list) = cluster::list(&endpoint, false).await
-    {
-        let find = |id| list.members.iter().find(|member| member.id == id);
+    let members = cluster::known_members(&endpoint).await;
+    if answer.member.is_none() {
+        let find = |id| members.iter().find(|member| member.id == id);
         answer.member = status.header.as_ref().and_then(|header| find(header.member_id)).cloned();
         answer.leader_name = find(status.leader).map(member_table::name);
     }
+    answer.member_count = members.len();
     match links_of(geo::fetch(&endpoint, false).await) {
         Ok(geo) => answer.geo = geo,
         Err(error) => warn(&format_args!("cannot list the links of {address}: {error}")),
     }
-    match if_served(submit(&endpoint, method::diagnostics::PROBLEMS, ()).await) {
-        Ok(details) => answer.details = details,
-        Err(error) => warn(&format_args!("cannot ask {address} about its history and backups: {error}")),
-    }
+    answer.findings = match submit(&endpoint, method::diagnostics::PROBLEMS, ()).await {
+        Ok(details) => Ok(findings::of_member(address, status, answer.details.insert(details), &members)),
+        Err(error) if error.is_denied() => {
+            Err("tells its findings only to a user with the role root".to_owned())
+        }
+        Err(ClientError::Rejected(status)) if status.code() == Code::Unimplemented => {
+            Err("is etcd or release 0.1.0, which have no findings".to_owned())
+        }
+        Err(error) => {
+            warn(&format_args!("cannot ask {address} about its findings, history and backups: {error}"));
+            Err("has not told its findings".to_owned())
+        }
+    };
     answer
 }
 
@@ -324,6 +367,7 @@ pub(super) fn status(Arguments { cluster: asks_all, options }: &Arguments) -> Ex
             lines = format!("Meta group:\n{lines}\nData groups:\n{report}");
         }
         lines.push_str(&recovery_lines(&answers, *asks_all));
+        lines.push_str(&ClusterVerdict::of(&answers).to_string());
         let objects = Vec::from_iter(answers.iter().map(|answer| to_json(answer, report.as_ref())));
         Ok::<_, StatusError>(options.output(&objects, lines))
     });

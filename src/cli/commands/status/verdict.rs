@@ -1,0 +1,95 @@
+//! The last lines of `dkv status`: one verdict for the members that were asked, and their findings.
+
+use std::fmt;
+
+use super::{Answer, backup_report, known_members};
+use crate::cli::findings::{self, Finding};
+use crate::cli::output::escape;
+use crate::core::health::{Problem, Severity};
+use crate::server::client::NO_LEADER;
+
+const SILENCE_REMEDY: &str = "Start the member, or check that this machine can reach it. If it runs, correct what the \
+    error names: `dkv doctor` examines TLS and logins";
+
+const LOGIN_REMEDY: &str =
+    "Start the missing members. The member's status page needs no login, and names them";
+
+pub(super) struct ClusterVerdict {
+    /// `None` if nothing is known to be wrong, and a member has not told its findings.
+    severity: Option<Severity>,
+    findings: Vec<Finding>,
+    /// What the verdict does not cover.
+    caveats: Vec<String>,
+}
+
+impl ClusterVerdict {
+    pub(super) fn of(answers: &[Answer]) -> ClusterVerdict {
+        let mut of_members = Vec::from_iter(answers.iter().filter_map(|answer| answer.findings.clone().ok()));
+        of_members.push(answers.iter().filter_map(|answer| silence(answer, answers)).collect());
+        of_members.push(Vec::from_iter(backup_report(answers).and_then(|report| report.missing_target())));
+        let findings = findings::merge(of_members);
+
+        let answered = Vec::from_iter(answers.iter().filter(|answer| answer.status.is_ok()));
+        let mut severity = findings::severity(&findings);
+        if answered.is_empty() {
+            severity = Severity::Unavailable;
+        } else if answered.iter().any(|answer| is_serving_voter(answer)) {
+            // A member that is cut off fails its own clients, but the cluster goes on.
+            severity = severity.min(Severity::Degraded);
+        }
+        let is_known = severity > Severity::Warning || answered.iter().all(|answer| answer.findings.is_ok());
+        ClusterVerdict { severity: is_known.then_some(severity), findings, caveats: caveats(answers) }
+    }
+}
+
+fn is_serving_voter(answer: &Answer) -> bool {
+    let is_voter = answer.status.as_ref().is_ok_and(|status| !status.is_learner);
+    is_voter && answer.findings.as_ref().is_ok_and(|found| findings::severity(found) < Severity::Unavailable)
+}
+
+/// The finding for a member that has not answered this command.
+fn silence(answer: &Answer, all: &[Answer]) -> Option<Finding> {
+    let error = answer.status.as_ref().err().filter(|_| answer.is_failure())?;
+    let (problem, remedy) = if error.ends_with(NO_LEADER) {
+        (Problem::LostQuorum, LOGIN_REMEDY)
+    } else {
+        (Problem::SilentMember, SILENCE_REMEDY)
+    };
+    Some(match &answer.member {
+        Some(member) => Finding::of_member(member.id, &known_members(all), problem, error, remedy),
+        None => Finding::new(&answer.address, problem, error, remedy),
+    })
+}
+
+fn caveats(answers: &[Answer]) -> Vec<String> {
+    let mut caveats = Vec::new();
+    for answer in answers.iter().filter(|answer| answer.status.is_ok()) {
+        let address = &answer.address;
+        if let Err(reason) = &answer.findings {
+            caveats.push(format!("{address} {reason}."));
+        } else if answer.details.as_ref().is_some_and(|details| details.verdict.is_none()) {
+            caveats.push(format!(
+                "{address} runs an older release, which does not report failing calls or a takeover."
+            ));
+        }
+    }
+    let members = answers.iter().map(|answer| answer.member_count).max().unwrap_or(0);
+    if answers.len() < members {
+        caveats.push(format!(
+            "This asked {} of {members} members. `dkv status --cluster` asks all.",
+            answers.len()
+        ));
+    }
+    caveats
+}
+
+impl fmt::Display for ClusterVerdict {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Verdict: {}.", self.severity.map_or("unknown", Severity::verdict))?;
+        for caveat in &self.caveats {
+            write!(f, " {}", escape::line(caveat))?;
+        }
+        writeln!(f)?;
+        self.findings.iter().try_for_each(|finding| write!(f, "\n{finding}"))
+    }
+}
