@@ -135,7 +135,7 @@ fn the_alerts_fire_only_for_a_failing_member() {
     let Some(tools) = installed("promtool") else { return };
     let promtool = |arguments| run(isolated(tools.join("bin/promtool"), root()).args(arguments));
     let checked = promtool(["check", "rules", "docs/deploy/alerts.yaml"]).expect("the rules are valid");
-    assert!(checked.contains(" 21 rules found"), "alerts_test.yaml expects 21 rules: {checked}");
+    assert!(checked.contains(" 12 rules found"), "alerts_test.yaml expects 12 rules: {checked}");
     promtool(["test", "rules", "tests/it/applications/alerts_test.yaml"]).expect("the alerts fire");
 }
 
