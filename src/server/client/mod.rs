@@ -52,7 +52,7 @@ use self::timeouts::{CONNECT_TIMEOUT, TIMEOUT};
 pub(crate) use self::timeouts::{command_timeout, request_timeout, set_command_timeout};
 pub(crate) use self::token::{Token, is_denied, needs_login};
 use crate::server::proto::{
-    SnapshotRequest, SnapshotResponse, StatusRequest, StatusResponse, metadata, method,
+    HealthCheckRequest, HealthCheckResponse, SnapshotRequest, SnapshotResponse, metadata, method,
 };
 use crate::server::tls::text::bare;
 
@@ -262,8 +262,9 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Checks that a member answers at all, even with an error. Connecting does not show this: the kernel accepts
 /// connections for a process that is paused, or has been killed a moment ago.
 async fn probe(members: &Endpoints, channel: Channel, limit: Duration) -> Result<(), Unreachable> {
-    let status = call::<_, StatusResponse>(channel, method::maintenance::STATUS, StatusRequest::default());
-    let answer = timeout(limit, status).await.map_err(|_| Unreachable::Timeout)?;
+    // This call needs no login, so it leaves no denial in the audit log.
+    let check = call::<_, HealthCheckResponse>(channel, method::health::CHECK, HealthCheckRequest::default());
+    let answer = timeout(limit, check).await.map_err(|_| Unreachable::Timeout)?;
     match answer.map_err(|status| members.failed(status)) {
         Err(ClientError::Transport { tls_hint, .. }) => Err(Unreachable::Closed { tls_hint }),
         _ => Ok(()),

@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use tonic::Code;
 
-use super::subject::Subject;
+use super::subject::{Keys, Subject};
 use crate::core::auth::Caller;
 use crate::server::proto::method::{
-    auth, cluster, election, geo, kv, lease, limits, lock, maintenance, settings, shards, takeover,
+    auth, cluster, diagnostics, election, geo, kv, lease, limits, lock, maintenance, settings, shards,
+    takeover,
 };
 
 /// Who makes a call.
@@ -103,9 +104,22 @@ impl Request<'_> {
         }
     }
 
+    /// Whether commands make this call for every user, and succeed if it is denied. `status` and `member list` then only
+    /// show less, and `endpoint health` takes the denial as an answer.
+    fn is_optional(&self) -> bool {
+        let is_probe = |keys: &Keys| keys.key.as_slice() == b"health" && keys.range_end.as_slice().is_empty();
+        let is_optional = match self.path {
+            diagnostics::PROBLEMS | geo::STATUS => true,
+            kv::RANGE => self.subject.first.as_ref().is_some_and(is_probe),
+            _ => false,
+        };
+        is_optional && self.origin.user().is_some()
+    }
+
     pub(super) fn security_event(&self, Ending { code, error, .. }: &Ending<'_>) -> Option<SecurityEvent> {
         let is_anonymous = || self.origin.caller.is_none() && error.ends_with("user name is empty");
         match code {
+            Code::PermissionDenied if self.is_optional() => None,
             Code::PermissionDenied | Code::Unauthenticated => Some(SecurityEvent::Denied),
             Code::InvalidArgument | Code::Unavailable if self.path == auth::AUTHENTICATE => {
                 Some(SecurityEvent::FailedLogin)

@@ -90,6 +90,24 @@ fn security_events_are_logged_by_default_without_passwords() {
 }
 
 #[test]
+fn commands_that_succeed_leave_no_denial_in_the_audit_log() {
+    let scratch = Scratch::new("audit-no-denials");
+    let node = Node::start(scratch.path(), "data", "--audit-log audit.json", &[]);
+    for line in ["user add root:s3cret-1", "user add app:s3cret-2", "auth enable"] {
+        node.dkv(line);
+    }
+    for line in ["status", "status --cluster", "member list", "alarm list", "endpoint health"] {
+        node.dkv(&format!("{line} --user app:s3cret-2"));
+    }
+    node.dkv(&format!("del last {ROOT}"));
+    let lines = audit_until(&node, "KV/DeleteRange");
+    assert_eq!(
+        Vec::from_iter(lines.iter().filter(|line| line["outcome"] == "PermissionDenied")),
+        [] as [&Value; 0]
+    );
+}
+
+#[test]
 fn the_audit_log_has_each_change_with_its_keys_and_no_secret() {
     let scratch = Scratch::new("audit-changes");
     let node = Node::start(scratch.path(), "data", "--audit-log audit.json", &[]);
