@@ -292,6 +292,7 @@ impl<R: Rules> Driver<R> {
             self.tend_log();
             self.publish_quota();
             self.publish_peer_progress();
+            self.forget_removed_peers();
             self.channels.timers.save(self.host.saved_timers(), &self.channels.process);
         }
     }
@@ -427,6 +428,11 @@ impl<R: Rules> Driver<R> {
     /// Tells the clients the smallest quota of all members.
     fn publish_quota(&self) {
         self.channels.quota.set_smallest(self.host.capacity());
+    }
+
+    fn forget_removed_peers(&mut self) {
+        self.heartbeats.retain(|peer, _| self.status.configuration.contains(*peer));
+        self.channels.peers.forget_removed();
     }
 
     fn is_from_leader(&self, packet: &Packet) -> bool {

@@ -186,13 +186,23 @@ impl Metrics {
         Arc::clone(self.traffic.lock().expect("the lock is not poisoned").entry(member).or_default())
     }
 
-    /// The traffic counters of all peers seen so far.
+    /// The traffic counters of all peers seen so far, apart from those that were removed.
     ///
     /// # Panics
     /// Another thread panicked while it held the lock.
     #[must_use]
     pub fn traffic(&self) -> BTreeMap<NodeId, Arc<Traffic>> {
         self.traffic.lock().expect("the lock is not poisoned").clone()
+    }
+
+    /// Drops all that is known of the peers that were removed.
+    pub(crate) fn forget_peers(&self, is_removed: impl Fn(NodeId) -> bool) {
+        self.traffic.lock().expect("the lock is not poisoned").retain(|peer, _| !is_removed(*peer));
+        self.connections.lock().expect("the lock is not poisoned").retain(|peer, _| !is_removed(*peer));
+        self.slowness.forget_links(&is_removed);
+        let mut progress = self.peer_progress.lock();
+        progress.lags.retain(|lag| !is_removed(lag.voter));
+        progress.blocked.retain(|peer, _| !is_removed(*peer));
     }
 
     pub(crate) fn note_connection(&self, member: NodeId, update: impl FnOnce(&mut ConnectionHistory)) {

@@ -47,6 +47,10 @@ impl Slowness {
         operations.truncate(OPERATIONS_MAX);
     }
 
+    pub(super) fn forget_links(&self, is_removed: impl Fn(NodeId) -> bool) {
+        self.operations().retain(|part, _| !matches!(part, Part::Link(peer) if is_removed(*peer)));
+    }
+
     /// The parts that are slow for this election timeout, each with the median time of its slow operations.
     pub(crate) fn at(&self, now: Instant, election: Duration) -> BTreeMap<Part, Duration> {
         let slow = SLOW_MIN.max(election * 3 / 10);

@@ -65,6 +65,9 @@ pub(crate) async fn watch<N>(client: &Client, log: &impl Fn(Level, &str)) -> N {
         let now = poll(client, &mut heard).await;
         now.changes_since(&before).into_iter().for_each(|(level, line)| log(level, &line));
         before = now;
+        // A task that ends with a peer's removal may count once more, so one pass at the removal would not do.
+        let roster = client.published.roster.latest().value;
+        client.metrics().forget_peers(|peer| roster.has_lost(peer));
         tokio::select! {
             () = next_tick(client.poll_interval(POLL_INTERVAL)) => {}
             // Operators compare the time of an election with other logs, and a poll may be over a second late.

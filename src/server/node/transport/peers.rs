@@ -96,6 +96,11 @@ impl Peers {
         is_queued
     }
 
+    /// Drops the queues that the transport has closed, with the packets in them.
+    pub(crate) fn forget_removed(&mut self) {
+        self.queues.retain(|_, queue| !queue.packets.is_abandoned());
+    }
+
     /// The queue to a peer.
     pub(crate) fn queue(&mut self, to: NodeId, lane: Lane) -> &Sender<Packet> {
         &self.open(to, lane).packets

@@ -24,6 +24,11 @@ impl Contacts {
         self.0.lock().expect("no holder panics").entry(peer).or_default().clone()
     }
 
+    /// Drops the contact with a member that was removed.
+    pub(super) fn forget(&self, peer: NodeId) {
+        self.0.lock().expect("no holder panics").remove(&peer);
+    }
+
     /// Gives a connection that a peer has opened to the earliest who waits for one. Otherwise it is closed.
     pub(super) fn take_call_back(&self, peer: NodeId, stream: Stream) {
         let Some(contact) = self.0.lock().expect("no holder panics").get(&peer).cloned() else { return };

@@ -41,7 +41,7 @@ impl Dialer {
             // The packets that tell a member of its removal go out first.
             biased;
             () = self.send_on_dials(source) => {}
-            () = wait_for_removal(&self.addresses.roster, to) => {}
+            () = wait_for_removal(&self.addresses.roster, to) => self.contacts.forget(to),
         }
     }
 
