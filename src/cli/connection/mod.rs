@@ -16,7 +16,7 @@ use clap::{Arg, ArgMatches, Command};
 use self::sources::{Additions, Given};
 use super::output::{USAGE, warn};
 use crate::server::client::set_command_timeout;
-use crate::server::node::durations::parse_duration;
+use crate::server::node::durations::{months_warning, parse_duration};
 
 /// The flags of every command that connects. Each has a variable.
 pub(super) const FLAGS: [&str; 8] =
@@ -86,6 +86,10 @@ pub(super) fn parse<A: clap::FromArgMatches>(root: &Command, mut line: Vec<OsStr
         variables::warn_of_etcdctl();
         if let Some(limit) = innermost(&matches).get_one("command-timeout") {
             set_command_timeout(*limit);
+        }
+        let limits = innermost(&matches).get_raw("command-timeout").into_iter().flatten();
+        for warning in limits.filter_map(|text| months_warning("--command-timeout", text.to_str()?)) {
+            warn(&warning);
         }
     }
     A::from_arg_matches(&matches).unwrap_or_else(|error| reject(error.format(&mut root.clone())))

@@ -25,7 +25,7 @@ use clap::{Arg, Command};
 use self::etcd::Treatment;
 use self::origins::Origins;
 use self::unknown::Unknown;
-use crate::server::embed::config::headline;
+use crate::server::embed::config::{duration_warning, headline};
 use crate::server::node::durations::parse_duration;
 
 /// The setting that names the file.
@@ -330,6 +330,9 @@ impl<'a> Merge<'a> {
     /// Gives each value the form that its flag takes. dkv's own file gets no such help.
     fn translate_values(&mut self) {
         for mut found in std::mem::take(&mut self.values).into_values() {
+            let warning =
+                self.flag(&found).and_then(|flag| duration_warning(flag, &found.place, &found.text()));
+            self.notices.extend(warning);
             if found.source != Source::Toml {
                 let is_duration = self.flag(&found).is_some_and(takes_duration);
                 self.notices.extend(values::translate(&mut found, is_duration));

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use clap::{Args, Command, FromArgMatches};
 
-use super::config::{Config, headline};
+use super::config::{Config, duration_warning, headline};
 use super::error::{Error, ErrorKind};
 use super::member::Member;
 use crate::server::node::EngineKind;
@@ -115,11 +115,19 @@ impl Builder {
         {
             self = self.peer_url(FREE_PORT);
         }
+        let parser = Config::augment_args(Command::new("dkv").no_binary_name(true));
+        for flag in parser.get_arguments() {
+            let Some((name, value)) = flag.get_long().and_then(|name| self.flags.get_key_value(name)) else {
+                continue;
+            };
+            if let Some(warning) = duration_warning(flag, name, &value.to_string_lossy()) {
+                tracing::warn!("{warning}");
+            }
+        }
         let arguments = self
             .flags
             .into_iter()
             .map(|(flag, value)| OsString::from_iter([format!("--{flag}=").into(), value]));
-        let parser = Config::augment_args(Command::new("dkv").no_binary_name(true));
         Config::from_arg_matches(&parser.try_get_matches_from(arguments)?)
     }
 }

@@ -15,6 +15,20 @@ pub(crate) fn parse_duration(text: &str) -> Result<Duration, DurationError> {
     humantime::parse_duration(text)
 }
 
+/// Whether a duration has the unit `M`. It means months, and is easily taken for minutes.
+fn has_capital_m(text: &str) -> bool {
+    text.split(|letter: char| !letter.is_alphabetic()).any(|unit| unit == "M")
+}
+
+/// The warning for a valid duration with the unit `M`. `place` names the setting. Releases have read it as months, and to
+/// read it as minutes now would compact the history of whoever meant that.
+pub(crate) fn months_warning(place: &str, text: &str) -> Option<String> {
+    let days = parse_duration(text).ok().filter(|_| has_capital_m(text))?.as_secs() / 86_400;
+    Some(format!(
+        "{place} is {text}, which is {days} days: M means months. Write m for minutes, or d for days"
+    ))
+}
+
 /// The unit of a flag that takes a bare number.
 #[derive(Clone, Copy)]
 pub(crate) struct Unit {
@@ -40,6 +54,9 @@ impl Unit {
         let Unit { length, plural, symbol, example } = self;
         if let Ok(count) = text.parse() {
             return Ok(count);
+        }
+        if has_capital_m(text) {
+            return Err("the unit M is ambiguous: write m for minutes, or d for days".to_owned());
         }
         let Ok(duration) = parse_duration(text) else {
             return Err(format!("expected a whole number of {plural}, or a duration such as {example}"));
@@ -124,12 +141,22 @@ mod tests {
             ("-5", malformed),
             ("7.5", malformed),
             ("7500us", "the duration is not a whole number of milliseconds: the nearest is 8ms"),
+            ("1M", "the unit M is ambiguous: write m for minutes, or d for days"),
             ("4", "the minimum is 5ms"),
             ("0s", "the minimum is 5ms"),
             ("10m 1ms", "the maximum is 600000ms"),
             ("4294967301", "the maximum is 600000ms"),
         ] {
             assert_eq!(millis(text), Err(error.to_owned()), "{text}");
+        }
+    }
+
+    #[test]
+    fn only_a_capital_m_gets_a_warning() {
+        for (text, warns) in
+            [("10M", true), ("1h 2 M", true), ("10m", false), ("2months", false), ("M", false)]
+        {
+            assert_eq!(months_warning("--time", text).is_some(), warns, "{text}");
         }
     }
 

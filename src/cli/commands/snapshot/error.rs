@@ -5,13 +5,14 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::passwords::PasswordError;
-use crate::cli::output::{FAILED, USAGE};
+use crate::cli::output::{FAILED, USAGE, warn};
 use crate::cli::revision_bump::BumpError;
 use crate::core::auth::ACCOUNTS_BYTES_MAX;
 use crate::core::kv::EngineError;
 use crate::core::shard::ChangeError;
 use crate::server::client::ClientError;
 use crate::server::embed::initial_cluster::InitialClusterError;
+use crate::server::node::backups::lookalike_warning;
 
 /// How long a member may say nothing while it sends a backup.
 pub(super) const SILENCE_MAX: Duration = Duration::from_secs(30);
@@ -85,5 +86,11 @@ pub(super) fn io_error(path: &Path) -> impl Fn(io::Error) -> SnapshotError + Cop
 }
 
 pub(super) fn require_local(output: &Path) -> Result<(), SnapshotError> {
-    if output.starts_with("s3:") { Err(SnapshotError::NotLocal(output.to_owned())) } else { Ok(()) }
+    if output.starts_with("s3:") {
+        return Err(SnapshotError::NotLocal(output.to_owned()));
+    }
+    if let Some(warning) = lookalike_warning("the file", output) {
+        warn(&warning);
+    }
+    Ok(())
 }

@@ -11,7 +11,7 @@ use tonic::Status;
 use crate::core::machine::{Command, READ_LEASE_MAX, Region, Setting, Settings};
 use crate::server::api::backend::Backend;
 use crate::server::api::member::Member;
-use crate::server::node::durations::parse_duration;
+use crate::server::node::durations::{months_warning, parse_duration};
 use crate::server::proto::dkv::{NamedValue, SetResponse, SettingList};
 use crate::server::proto::sentences::unknown_setting;
 
@@ -129,7 +129,7 @@ impl SettingsService {
                 "would have no effect on the data groups of a sharded cluster: use a cluster without shards";
             return Err(Status::failed_precondition(format!("{} {reason}", row.name)));
         }
-        let note = self.note_on(&setting);
+        let note = self.note_on(&setting).or_else(|| months_warning(row.name, &request.value));
         self.member.submit(&Command::Configure(setting)).await?;
         Ok(SetResponse { value: (row.show)(&Settings::of(&self.member.client.view())?), note })
     }

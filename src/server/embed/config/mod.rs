@@ -28,7 +28,7 @@ use self::tls::MemberTls;
 use super::join::JoinFlags;
 use crate::core::machine::Region;
 use crate::core::shard::GROUPS_MAX;
-use crate::server::node::durations::{Unit, time_in};
+use crate::server::node::durations::{Unit, months_warning, time_in};
 use crate::server::node::etcd::layout::member_directory;
 pub(crate) use crate::server::node::transport::token::DEFAULT_TOKEN;
 
@@ -169,6 +169,17 @@ fn member_name(text: &str) -> Result<String, &'static str> {
     } else {
         Ok(text.to_owned())
     }
+}
+
+/// The warning for the value of a flag, if it has a duration in months. `place` says where the value is from.
+pub(crate) fn duration_warning(flag: &clap::Arg, place: &str, value: &str) -> Option<String> {
+    if flag.get_long() == Some("auth-token") {
+        let ttl = value.split(',').find_map(|option| option.trim().strip_prefix("ttl="))?;
+        return months_warning(&format!("the ttl of {place}"), ttl);
+    }
+    let takes_duration =
+        flag.get_value_names().is_some_and(|names| names == ["DURATION"] || names == ["RETENTION"]);
+    months_warning(place, value).filter(|_| takes_duration)
 }
 
 /// A clap error on one line, without its prefix and its usage text.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::traces::{TraceError, TraceFlags};
 use crate::server::api::{Audit, Observers};
-use crate::server::node::backups::{Backups, Location};
+use crate::server::node::backups::{Backups, Location, lookalike_warning};
 use crate::server::node::durations::parse_duration;
 
 const BACKUP_INTERVAL: Duration = Duration::from_secs(3600);
@@ -95,7 +95,12 @@ impl RecordFlags {
     }
 
     pub(crate) fn warnings(&self) -> impl Iterator<Item = String> {
-        self.backup_warning().into_iter().chain(self.traces.warning())
+        let of_backups = match &self.backup_to {
+            Some(Location::Directory(path)) => lookalike_warning("--backup-to", path),
+            _ => None,
+        };
+        let of_audit_log = self.audit_log.as_ref().and_then(|path| lookalike_warning("--audit-log", path));
+        [self.backup_warning(), self.traces.warning(), of_backups, of_audit_log].into_iter().flatten()
     }
 
     pub(crate) fn sends_etcd_snapshots(&self) -> bool {

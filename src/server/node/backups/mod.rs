@@ -23,8 +23,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
 use self::name::since_epoch;
-pub(crate) use self::target::Location;
 use self::target::Target;
+pub(crate) use self::target::{Location, lookalike_warning};
 use super::metrics::backups::{BackupHealth, Moment};
 use super::storage::disk::Directory;
 use super::storage::snapshots::Put;

@@ -4,6 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::io::{self, ErrorKind};
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::sync::Arc;
@@ -64,6 +65,28 @@ impl FromStr for Location {
             prefix: parts.iter().flat_map(|it| [it, "/"]).collect(),
         })
     }
+}
+
+/// The warning for a local path that looks like a URL, a remote path or a home directory. `place` names the setting.
+pub(crate) fn lookalike_warning(place: &str, path: &Path) -> Option<String> {
+    let first = path.iter().next()?.to_string_lossy();
+    let advice = if first.starts_with('~') {
+        "dkv does not expand ~, so write the whole path"
+    } else if first.to_ascii_lowercase().starts_with("s3:") {
+        "only --backup-to writes to a bucket, and needs the form s3://BUCKET/PREFIX"
+    } else if first.split_once(':').is_some_and(|(scheme, _)| is_host_or_scheme(scheme)) {
+        "dkv writes to no other host or service this way"
+    } else {
+        return None;
+    };
+    let path = path.display();
+    Some(format!("{place} is {path}, which is a local path: {advice}. If you mean that path, write ./{path}"))
+}
+
+/// A name with a time of day, such as `backup-10:30.db`, has a colon too.
+fn is_host_or_scheme(text: &str) -> bool {
+    let is_address = text.parse::<Ipv4Addr>().is_ok() || text.contains('@');
+    is_address || text.ends_with(|last: char| last.is_ascii_alphabetic())
 }
 
 impl fmt::Display for Location {
@@ -322,6 +345,17 @@ impl DiskFile for Object<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_path_that_looks_remote_gets_a_warning() {
+        let warns = |path: &str| lookalike_warning("--backup-to", Path::new(path)).is_some();
+        for path in ["s3:backups", "S3:/backups", "gs:b", "nas:/backups", "me@nas1:b", "10.0.0.1:/b", "~/b"] {
+            assert!(warns(path), "{path}");
+        }
+        for path in ["backups", "./s3:backups", "/s3:backups", "backup-10:30.db", "b~"] {
+            assert!(!warns(path), "{path}");
+        }
+    }
 
     #[test]
     fn a_location_is_a_directory_or_a_bucket() {

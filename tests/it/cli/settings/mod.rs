@@ -4,3 +4,4 @@ mod config_files;
 mod etcd_flags;
 mod etcd_setups;
 mod etcd_variables;
+mod misreadings;
