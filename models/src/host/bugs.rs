@@ -307,6 +307,9 @@ bugs! {
     SmallestMemberIgnored "smallest-member-ignored"
         "A leader goes by its own limits, as in release 0.1.2."
         in None, breaks [FitsSmallestMember]
+    JoiningQuotaBinds "joining-quota-binds"
+        "A new member's quota binds the others before it holds the store, as in release 0.1.3."
+        in None, breaks [QuotaHolds]
     StalledConnectionKept "stalled-connection-kept"
         "Only the kernel ends a connection, as in release 0.1.3."
         in None, breaks [CommitsWithMajority]

@@ -2,6 +2,7 @@
 //!
 //! Every member applies every entry, whichever member accepted it. So each member advertises its [`Capacity`] in its
 //! [metadata](super::metadata), and all go by the smallest: for the quota, for the history, and for the cost of an entry.
+//! The quota of a new member counts only once it has [joined](super::joining).
 //!
 //! The cost decides the result of an entry, so its limits must be the same on all members. The leader therefore logs
 //! them as a setting.

@@ -64,6 +64,13 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             return self.conclude(key, Ok(Reply::Rejected(MembershipError::UrlExists)), out);
         }
 
+        // A voter that runs out of memory would put the quorum at risk.
+        let promotes_too_small =
+            |change: &MemberChange| matches!(change, MemberChange::Promote(id) if self.is_too_small(*id));
+        if changes.iter().any(promotes_too_small) {
+            return self.conclude(key, Ok(Reply::Rejected(MembershipError::NotInSync)), out);
+        }
+
         // Without a reachable quorum of the new voters, the cluster could not even undo the change.
         if let Some(objection) = self.replica.objection(&changes, |peer| self.is_reachable(peer)) {
             // Followers hear only the leader. So a new leader needs time to learn which peers are up.

@@ -17,7 +17,7 @@
 use alloc::collections::BTreeMap;
 use core::time::Duration;
 
-use super::metadata::{Advertised, advertised_level};
+use super::metadata::{Advertised, Capacity, advertised_level};
 use super::newcomers::Raises;
 use super::{Host, Rules};
 use crate::core::codec::to_bytes;
@@ -52,6 +52,8 @@ pub(super) struct Levels {
     is_new: bool,
     /// Whether this member's metadata differs from what it advertises.
     pub(super) must_advertise: bool,
+    /// Whether that metadata says that this member has not [joined](super::joining) yet.
+    pub(super) is_quota_pending: bool,
 }
 
 impl Levels {
@@ -63,6 +65,7 @@ impl Levels {
             raises: Raises::default(),
             is_new,
             must_advertise: false,
+            is_quota_pending: false,
         }
     }
 }
@@ -158,12 +161,14 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
     /// What this member's settings make it advertise.
     pub(super) fn advertised(&self) -> Advertised {
         let config = &self.config;
+        let pending = config.capacity.filter(|capacity| self.is_joining(capacity.put_bytes()));
         Advertised {
             level: config.max_level,
             is_spare: config.is_spare,
             is_awaited: false,
             region: config.region.clone(),
-            capacity: config.capacity,
+            capacity: pending.map(Capacity::without_quota).or(config.capacity),
+            pending_quota_bytes: pending.map(Capacity::put_bytes),
         }
     }
 
@@ -174,6 +179,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
     pub(super) fn check_own_metadata(&mut self) {
         let own = self.roster.members.get(self.node().id());
         self.levels.must_advertise = own.is_some_and(|note| Advertised::of(note) != self.advertised());
+        self.levels.is_quota_pending = self.roster.pending_quota_bytes(self.node().id()).is_some();
     }
 }
 

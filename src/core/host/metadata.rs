@@ -6,11 +6,12 @@
 //!            level u8, only above level 1 or before another field  region, empty if only the capacity needs it
 //!            capacity, if the member has one: quota u64  keys of an entry u64  bytes of an entry u64
 //!            fit, if the capacity has one: quota for puts u64  memory limit of the history u64
+//!            pending quota u64, only after a fit, and only while the member joins
 //! ```
 //!
 //! Each text is preceded by its length. The level is the highest feature level that the member agrees to. Release 0.1.0
 //! skips it, the region and the spare flag, and drops them when it rewrites the metadata. The releases up to 0.1.2 do
-//! the same with the capacity and the awaited flag, and release 0.1.3 with the fit.
+//! the same with the capacity and the awaited flag, and release 0.1.3 with the fit and the pending quota.
 //!
 //! A *spare* is a learner that stands by to replace a dead voter.
 
@@ -75,7 +76,7 @@ impl Metadata {
 
     /// Encodes the metadata with what the member advertises.
     pub(super) fn to_bytes_with(&self, advertised: &Advertised) -> Bytes {
-        let Advertised { level, is_spare, is_awaited, region, capacity } = advertised;
+        let Advertised { level, is_spare, is_awaited, region, capacity, pending_quota_bytes } = advertised;
         let mut bytes = self.to_bytes().to_vec();
         if *is_spare {
             bytes[1] |= SPARE;
@@ -92,6 +93,9 @@ impl Metadata {
         }
         if let Some(capacity) = capacity {
             capacity.write(&mut bytes);
+        }
+        if let Some(quota_bytes) = pending_quota_bytes {
+            quota_bytes.encode(&mut bytes);
         }
         bytes.into()
     }
@@ -192,6 +196,8 @@ pub(super) struct Advertised {
     pub(super) is_awaited: bool,
     pub(super) region: Option<Region>,
     pub(super) capacity: Option<Capacity>,
+    /// The quota of a member that has not joined yet. Its capacity then has a fit, and no quota.
+    pub(super) pending_quota_bytes: Option<u64>,
 }
 
 impl Advertised {
@@ -201,11 +207,19 @@ impl Advertised {
         let is_awaited = matches!(bytes, [VERSION, flags, ..] if flags & AWAITED != 0);
         let mut reader = Reader::new(bytes);
         let Ok(level) = Metadata::read(&mut reader).and_then(|_| reader.u8()) else {
-            return Advertised { level: Level::FIRST, is_spare, is_awaited, region: None, capacity: None };
+            return Advertised {
+                level: Level::FIRST,
+                is_spare,
+                is_awaited,
+                region: None,
+                capacity: None,
+                pending_quota_bytes: None,
+            };
         };
         let region = Region::decode(&mut reader).ok();
         let capacity = Capacity::read(&mut reader).ok();
-        Advertised { level: Level(level), is_spare, is_awaited, region, capacity }
+        let pending_quota_bytes = u64::decode(&mut reader).ok();
+        Advertised { level: Level(level), is_spare, is_awaited, region, capacity, pending_quota_bytes }
     }
 }
 
@@ -273,6 +287,11 @@ impl Roster {
     /// Whether a member has certainly never announced itself.
     pub(crate) fn is_newcomer(&self, member: NodeId) -> bool {
         is_newcomer(&self.members, member)
+    }
+
+    /// The quota of a member that has not [joined](super::joining) yet, and so binds no other member.
+    pub(crate) fn pending_quota_bytes(&self, member: NodeId) -> Option<u64> {
+        Advertised::of(self.members.get(member)?).pending_quota_bytes
     }
 
     /// The region that a member named at its latest start.
@@ -346,13 +365,16 @@ mod tests {
         let capacity = Capacity { quota_bytes: 1, entry: EntryLimits::new(2, 3), fit: None };
         let fitted = Capacity { fit: Some(Fit { quota_bytes: 4, history_memory_bytes: 5 }), ..capacity };
         for region in [None, "west".parse().ok()] {
-            for capacity in [None, Some(capacity), Some(fitted)] {
+            for (capacity, pending_quota_bytes) in
+                [(None, None), (Some(capacity), None), (Some(fitted), None), (Some(fitted), Some(6))]
+            {
                 let advertised = Advertised {
                     level: Level::LATEST,
                     is_spare: true,
                     is_awaited: true,
                     region: region.clone(),
                     capacity,
+                    pending_quota_bytes,
                 };
                 let bytes = note().to_bytes_with(&advertised);
                 assert_eq!((Metadata::of(&bytes), Advertised::of(&bytes)), (Ok(note()), advertised));

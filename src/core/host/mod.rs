@@ -20,6 +20,7 @@
 //! | which commands are too large for an entry | `oversized` |
 //! | how much memory the log may take | `backlog` |
 //! | which member's limits the cluster goes by | `capacity` |
+//! | when the quota of a new member begins to bind | `joining` |
 //! | which reads share a ReadIndex, and when it is repeated | `reads` |
 //! | when a leader tells a follower of a commit | `announcements` |
 //! | when a leader reads without a quorum, and how long its successor waits | `read_lease` |
@@ -79,6 +80,7 @@ mod forwards;
 mod full_disk;
 mod ids;
 pub(crate) mod integrity;
+pub(crate) mod joining;
 mod lag;
 pub(crate) mod lanes;
 mod leases;
@@ -370,7 +372,10 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             Input::Copied(last) => self.take_copy(last, out),
             Input::Fetched { leader, after, fetched } => self.take_fetched(leader, after, fetched, out),
             Input::CheckpointWanted(least) => self.take_checkpoint_request(least, out),
-            Input::StoreSize(size_bytes) => self.take_store_size(size_bytes),
+            Input::StoreSize(size_bytes) => {
+                self.take_store_size(size_bytes);
+                self.review_join();
+            }
             Input::Roster(roster) => {
                 self.smallest_capacity = Capacity::smallest(&roster);
                 self.roster = roster;
@@ -432,6 +437,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         self.chores.is_counting = report.is_counting;
         self.lease_timers.follow(report);
         self.history.follow(report, self.config.retention);
+        self.review_join();
     }
 
     /// Handles everything that is due.

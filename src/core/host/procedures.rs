@@ -241,7 +241,9 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
     }
 
     fn announcement(&self) -> Vec<Step> {
-        let mut steps = vec![Step::Edit(self.node().id(), Edit::Announce)];
+        // A member that restarts before it has joined must first learn the present size of the store.
+        let mut steps = Vec::from_iter(self.levels.is_quota_pending.then_some(Step::Read));
+        steps.push(Step::Edit(self.node().id(), Edit::Announce));
         // The log does not name the initial members. A member that joins must find even one that has never started.
         steps.extend(self.config.initial_members.keys().map(|id| Step::Edit(*id, Edit::Introduce)));
         steps.push(Step::PromoteSelf);
@@ -387,6 +389,10 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
                 // over.
                 let own = self.node().id();
                 if !roster.configuration.is_voter(own) && roster.note(own).is_some_and(|own| own.is_to_vote) {
+                    // A leader of an earlier release would promote a member that cannot hold the store.
+                    if self.levels.is_quota_pending {
+                        return Next::Reject(MembershipError::NotInSync);
+                    }
                     steps[0] = Step::Change(MemberChange::Promote(own));
                     return Next::Continue;
                 }

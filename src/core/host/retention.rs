@@ -118,6 +118,11 @@ impl History {
         self.is_mirror = report.is_mirror;
     }
 
+    /// The usage in the store's latest report.
+    pub(super) fn usage(&self) -> Usage {
+        self.usage
+    }
+
     pub(super) fn deadline(&self) -> Option<Duration> {
         if let Some(Sweep::Due(_, at)) = self.sweep { Some(at) } else { None }
     }
@@ -172,6 +177,11 @@ impl History {
         // A mirror keeps what etcd keeps, as far as the quota allows.
         let wanted_bytes = if self.is_mirror { quota_bytes } else { self.wanted_bytes(retention)? };
         let Usage { live_bytes, history_bytes, .. } = self.usage;
+        // No compaction would let a put in, and the history cannot grow without puts. So a quota that was lowered by
+        // mistake costs no history. A mirror gets its puts from etcd.
+        if live_bytes >= quota_bytes && !self.is_mirror {
+            return None;
+        }
         let left_bytes = quota_bytes.saturating_sub(live_bytes);
         // The last tenth takes the puts that arrive during the compaction.
         if history_bytes <= wanted_bytes.min(left_bytes - left_bytes / 10) {
@@ -338,7 +348,8 @@ mod tests {
         assert_eq!(due(&sized(history(Some(20), 100), 800, 100), BY_SIZE), None);
         assert_eq!(due(&sized(history(Some(20), 100), 800, 101), BY_SIZE), Some(60));
         assert_eq!(due(&sized(history(Some(20), 100), 800, 200), BY_SIZE), Some(100), "the quota is reached");
-        assert_eq!(due(&sized(history(Some(20), 100), 2000, 1), BY_SIZE), Some(100));
+        assert_eq!(due(&sized(history(Some(20), 100), 999, 1), BY_SIZE), Some(100));
+        assert_eq!(due(&sized(history(Some(20), 100), 1000, 500), BY_SIZE), None, "it would let no put in");
     }
 
     /// A store at revision 100, whose last revision has deleted all keys.

@@ -146,6 +146,11 @@ pub trait Rules: Clone + Copy + Debug + Default + Eq + Hash {
         true
     }
 
+    /// Whether a new member keeps its quota from binding the others until it holds the store.
+    fn withholds_quota_while_joining() -> bool {
+        true
+    }
+
     /// Whether a peer counts towards a future quorum, given whether it has recently shown that it works.
     fn is_reachable(works: bool) -> bool {
         works

@@ -190,6 +190,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
 // A spare that is itself in trouble would leave the quorum as weak as it is.
                 && !self.steward.hinted.contains(id)
                 && !self.has_full_disk(*id)
+                && !self.is_too_small(*id)
                 && self.replica.objection(&changes, |peer| self.is_reachable(peer)).is_none()
 // Its vote must not make the quorum depend on another region.
                 && (keeps_placement(&self.roster, dead, *id) || !H::replacement_keeps_placement())

@@ -137,6 +137,10 @@ impl Rules for Injected {
         !is(HostBug::LogUnbounded) && Shipped::bounds_log()
     }
 
+    fn withholds_quota_while_joining() -> bool {
+        !is(HostBug::JoiningQuotaBinds) && Shipped::withholds_quota_while_joining()
+    }
+
     fn heeds_smallest_member() -> bool {
         !is(HostBug::SmallestMemberIgnored) && Shipped::heeds_smallest_member()
     }

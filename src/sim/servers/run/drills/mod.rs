@@ -213,6 +213,7 @@ fn suited_drills<E: Flushable, H: Rules, M: state_machine::Rules>(
         kind(MemoryDrill, QueuesAreBounded, has_three, Drill::fill_backlog),
         kind(MemoryDrill, FitsSmallestMember, level >= Level::EPOCHS, Drill::fit_smallest_member),
         kind(QuotaDrill, QuotaHolds, level >= Level::EPOCHS, Drill::change_quota),
+        kind(QuotaDrill, QuotaHolds, level >= Level::EPOCHS, Drill::join_with_small_quota),
         kind(QuotaDrill, QuotaHolds, level >= Level::EPOCHS, Drill::lower_memory_limit),
         kind(QuotaDrill, QuotaHolds, level >= Level::EPOCHS, Drill::overwrite_at_quota),
         kind(QuotaDrill, QuotaHolds, level >= Level::EPOCHS, Drill::reach_quota_after_delete),

@@ -7,14 +7,14 @@ use super::memory::lift_limits;
 use super::{Drill, ELECTION, REQUEST_TIMEOUT, Result, SECOND};
 use crate::core::apply::Flushable;
 use crate::core::host::metadata::{Capacity, Fit};
-use crate::core::host::{Keep, Retention, Rules};
+use crate::core::host::{Keep, MembershipError, Reply, Retention, Rules};
 use crate::core::machine::EntryLimits;
 use crate::core::raft::{NodeId, Refusal};
 use crate::core::replica::Failure;
 use crate::core::state_machine;
 use crate::sim::servers::engine::IN_MEMORY;
 use crate::sim::servers::run::plan::QUOTA_BYTES;
-use crate::sim::servers::{Action, Call, Interval, Situation};
+use crate::sim::servers::{Action, Call, Interval, Release, Situation};
 
 impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
     /// Restarts all members without history, and with this retention.
@@ -72,6 +72,49 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
     fn expect_limits(&self, expected: EntryLimits) -> Result {
         let found = EntryLimits::of(self.cluster.reference()).expect(IN_MEMORY);
         require!(found == expected, "the limits on entries are {found:?}, not {expected:?}");
+        Ok(())
+    }
+
+    /// A new member whose quota cannot hold the store refuses no put of the others, costs no history and gets no vote.
+    /// With a quota that can, it joins, and binds the others from then on.
+    pub(super) fn join_with_small_quota(&mut self) -> Result {
+        let keep = *self.random.pick(&[None, Some(Keep::Revisions(1000))]);
+        self.begin_history(Retention { bytes: Some((QUOTA_BYTES, QUOTA_BYTES)), keep })?;
+        for _ in 0..4 {
+            self.call(self.leader()?, Call::Fill(800))?;
+        }
+        let start = self.compacted();
+        let at = self.any_voter();
+        let is_learner = self.random.chance(500);
+        let addition = self.send(at, Call::Add { url: "http://small:7", is_learner });
+        let Reply::Added(new) = self.expect_success(ELECTION, addition)? else {
+            return Err("an addition names no member".into());
+        };
+        // Either the live keys do not fit, or only their history does not.
+        let quota_bytes = *self.random.pick(&[1, self.usage()?.total_bytes() - 1000]);
+        let capacity = Capacity { quota_bytes, entry: EntryLimits::HIGHEST, fit: None };
+        self.cluster.settings_mut().capacities.insert(new, capacity);
+        self.perform(Action::Install(new, Release::Latest));
+
+        // The second start finds the member's own announcement in its store.
+        for _ in 0..2 {
+            self.start(new);
+            self.wait(3 * ELECTION);
+            for voter in self.voters.clone() {
+                self.call(voter, Call::Write)?;
+            }
+            require!(self.compacted() == start, "{new} has cost the history before {:?}", self.compacted());
+            self.expect(at, Call::Promote(new), ELECTION, Ok(Reply::Rejected(MembershipError::NotInSync)))?;
+            self.perform(Action::Crash(new, usize::MAX));
+        }
+
+        self.set_capacity(new, QUOTA_BYTES, EntryLimits::HIGHEST)?;
+        let votes = self.node(at)?.configuration().is_voter(new);
+        require!(votes != is_learner, "{new} holds the store, and votes: {votes}");
+        self.set_capacity(new, 1, EntryLimits::HIGHEST)?;
+        self.expect(at, Call::Write, 0, Err(Failure::Refused(Refusal::NoRoom)))?;
+        self.wait(ELECTION);
+        require!(self.compacted() == start, "a quota below the live keys has cost the history");
         Ok(())
     }
 
