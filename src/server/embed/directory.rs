@@ -21,8 +21,9 @@ use crate::server::node::etcd::scratch;
 use crate::server::node::member::Record;
 use crate::server::node::server::Settings;
 use crate::server::node::storage::layout::{GROUPS, LOCK};
-use crate::server::node::transport::discovery::{self, present_token};
+use crate::server::node::transport::discovery::{self, Check, present_token};
 use crate::server::node::transport::rpc::introduce;
+use crate::server::node::transport::survey::Survey;
 use crate::server::node::transport::token::Tokens;
 
 /// Locks the directory, and completes the plan with the member's identity and with whether its cluster is sharded.
@@ -97,15 +98,41 @@ async fn resume(plan: &mut Plan, disk: &Directory, record: Record) -> Result<(),
     Ok(())
 }
 
-/// Gets an identity from the other members.
+/// Joins the cluster with an engine that holds its store.
 async fn join(plan: &mut Plan, disk: &Directory, listener: &TcpListener) -> Result<Entered, ServeError> {
+    let fit = plan.fit();
+    let mut engine = fit.engine;
+    let mut check = |survey: Survey| -> Result<(), String> {
+        engine = fit.engine_for(survey).map_err(|too_small| too_small.to_string())?;
+        Ok(())
+    };
+    let entered = enter(plan, disk, listener, &mut check).await?;
+    if engine != fit.engine {
+        plan.take_engine(engine);
+        tracing::warn!(
+            "using the leader's engine, {engine}: --engine is not set, and the store is too large for the quota of {} \
+             MiB that this member would have in memory",
+            fit.quota_in_memory_bytes >> 20
+        );
+        tracing::info!("{}", plan.describe_memory());
+    }
+    Ok(entered)
+}
+
+/// Gets an identity from the other members, if this member passes the `check` of their store.
+async fn enter(
+    plan: &mut Plan,
+    disk: &Directory,
+    listener: &TcpListener,
+    check: Check<'_>,
+) -> Result<Entered, ServeError> {
     let Plan { settings, peers, links, config, .. } = plan;
     let directory = settings.directory.clone();
     if let Some(joining) = &peers.joining {
         if !joining.bootstraps {
             check_certificate(config, &joining.own.address)?;
         }
-        let entered = joining.enter(settings, links, listener, disk, config.shards, config.token()).await;
+        let entered = joining.enter(settings, links, listener, disk, config, check).await;
         return entered.map_err(|source| ServeError::Enter { directory, source });
     }
     let name = &settings.note.name;
@@ -116,7 +143,7 @@ async fn join(plan: &mut Plan, disk: &Directory, listener: &TcpListener) -> Resu
         check_certificate(config, &settings.addresses[name])?;
         let application = config.join.application(name.clone(), own.clone());
         let welcome =
-            discovery::join(links, &others, application, config.token(), 2 * settings.pace.patience)
+            discovery::join(links, &others, application, config.token(), check, 2 * settings.pace.patience)
                 .await
                 .map_err(|source| ServeError::Enter { directory, source: source.into() })?;
         return Ok(Entered::as_newcomer(settings, welcome));
@@ -124,6 +151,12 @@ async fn join(plan: &mut Plan, disk: &Directory, listener: &TcpListener) -> Resu
     let (seed, welcome) = introduce(links, own, &others, 2 * settings.pace.patience)
         .await
         .map_err(|reasons| ServeError::Join { directory: directory.clone(), name: name.clone(), reasons })?;
+    // `member add` has changed the cluster already. Without a survey, the member stays a learner if it is too small.
+    match Survey::ask(links, &seed, name, 2 * settings.pace.patience).await {
+        Ok(Some(survey)) => check(survey).map_err(|reason| ServeError::TooSmall { directory, reason })?,
+        Ok(None) => {}
+        Err(error) => tracing::warn!("cannot ask {seed} for the size of the store: {error}"),
+    }
     let has_other_token = match config.token() {
         Some(token) => present_token(links, &seed, &welcome, token).await.is_err(),
         None => false,

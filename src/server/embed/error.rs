@@ -141,6 +141,8 @@ pub(crate) enum ServeError {
     Join { directory: PathBuf, name: String, reasons: JoinError },
     #[error("{}: {source}", directory.display())]
     Enter { directory: PathBuf, source: join::JoinError },
+    #[error("{}: cannot join the cluster: {reason}", directory.display())]
+    TooSmall { directory: PathBuf, reason: String },
     #[error("{} is not valid for the peer address {address}, so the cluster could not reach this member: set \
              --initial-advertise-peer-urls to an address that the certificate names", file.display())]
     UncertifiedAddress { file: PathBuf, address: String },
@@ -200,7 +202,7 @@ impl ServeError {
             | Self::MissingGroups(_)
             | Self::StrayGroups(_)
             | Self::Enter { source: join::JoinError::Disk(_), .. } => ErrorKind::Storage,
-            Self::Join { .. } | Self::Enter { .. } => ErrorKind::Join,
+            Self::Join { .. } | Self::Enter { .. } | Self::TooSmall { .. } => ErrorKind::Join,
             Self::Stopped(error) => of_node(error),
             Self::GroupStopped(error) => std::error::Error::source(error)
                 .and_then(|cause| cause.downcast_ref())

@@ -3,6 +3,7 @@
 use std::io;
 use std::path::Path;
 
+use super::config::Config;
 use super::initial_cluster::{InitialClusterError, Url, check_name, id};
 use super::ports::Ports;
 use crate::core::raft::NodeId;
@@ -14,7 +15,7 @@ use crate::server::node::member::Identity;
 use crate::server::node::metadata::Metadata;
 use crate::server::node::server::Settings;
 use crate::server::node::transport::discovery::{
-    self, Ballot, Candidate, NotJoined, SEEDS_MAX, Terms, cluster_id,
+    self, Ballot, Candidate, Check, NotJoined, SEEDS_MAX, Terms, cluster_id,
 };
 use crate::server::node::transport::rpc::Welcome;
 use crate::server::node::transport::token::{DEFAULT_TOKEN, Tokens};
@@ -274,9 +275,11 @@ impl Joining {
         links: &Links,
         listener: &tokio::net::TcpListener,
         disk: &Directory,
-        shards: Option<u16>,
-        token: Option<&str>,
+        config: &Config,
+        check: Check<'_>,
     ) -> Result<Entered, JoinError> {
+        let shards = config.shards;
+        let token = config.token();
         let name = if self.is_unnamed { String::new() } else { settings.note.name.clone() };
         let application = self.flags.application(name, self.own.to_string());
         let terms = Terms::new(self.seeds.clone(), shards.map_or(0, u64::from));
@@ -293,7 +296,8 @@ impl Joining {
                 return Err(JoinError::OnlyItself);
             }
             let welcome =
-                discovery::join(links, &others, application, token, 2 * settings.pace.patience).await?;
+                discovery::join(links, &others, application, token, check, 2 * settings.pace.patience)
+                    .await?;
             Entered::as_newcomer(settings, welcome)
         };
         self.name(settings);

@@ -19,7 +19,7 @@
 //! | parse | `config` | Each setting is checked by itself. |
 //! | plan | `plan`, `addresses`, `restart`, `ports`, `seeds` | The settings are checked together, certificates are loaded, and free ports are chosen. |
 //! | listen | `sockets`, `listen`, `stage` | All sockets are bound. If the next steps take long, the client ports say why. |
-//! | identify | `directory`, `from_etcd`, `foreign`, `join`, `files` | The data directory is locked, and converted if it is etcd's. The member resumes, bootstraps a cluster or joins one. |
+//! | identify | `directory`, `from_etcd`, `foreign`, `join`, `fit`, `files` | The data directory is locked, and converted if it is etcd's. The member resumes, bootstraps a cluster or joins one. |
 //! | serve | `server` | The Raft groups and the API start, and run until they stop together. |
 //!
 //! `dkv serve` takes these steps on its main thread, and a [`Member`] takes them on a thread of its own.
@@ -27,6 +27,7 @@
 //! # Invariants
 //!
 //! * A member joins a cluster only after it has bound all its sockets. A busy port therefore adds no dead member.
+//! * A member checks that it can hold the store before it asks the cluster to change.
 //! * An identity in the data directory overrides the settings. A restart never bootstraps or joins a second time.
 //! * The thread that serves the peers reads no store after the start, so a slow disk delays no heartbeat.
 
@@ -37,6 +38,7 @@ pub(crate) mod config;
 mod directory;
 mod error;
 mod files;
+mod fit;
 mod foreign;
 mod from_etcd;
 pub(crate) mod initial_cluster;

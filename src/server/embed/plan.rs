@@ -8,19 +8,21 @@ use std::time::Duration;
 use super::addresses::{Clients, Peers};
 use super::config::Config;
 use super::error::ConfigError;
+use super::fit::Fit;
 use super::initial_cluster::id;
 use super::ports::Ports;
 use crate::core::machine::Level;
 use crate::core::replica::SnapshotPolicy;
 use crate::server::api::Observers;
 use crate::server::client::{LinkAccess, UserFile};
-use crate::server::node::backups::Backups;
+use crate::server::node::backups::{Backups, lookalike_warning};
 use crate::server::node::links::Links;
 use crate::server::node::metadata::Metadata;
 use crate::server::node::quota::{MemoryPlan, QuotaRule};
 use crate::server::node::server::{Extras, Settings};
+use crate::server::node::storage::disk::free_bytes;
 use crate::server::node::storage::wal::SEGMENT_BYTES;
-use crate::server::node::{Timeouts, recorder};
+use crate::server::node::{EngineKind, Timeouts, recorder};
 use crate::server::tls::Credentials;
 
 /// How many entries behind a snapshot stay in the log, for members that lag a little; as many as etcd keeps.
@@ -78,6 +80,9 @@ impl Plan {
         warnings.extend(peers.warnings.drain(..).chain(clients.warnings.drain(..)));
         warnings.extend(config.api.warning().into_iter().chain(config.records.warnings()));
         warnings.extend(config.engine.warning(&extras));
+        for (flag, path) in [("--data-dir", &config.data_dir), ("--record", &config.record)] {
+            warnings.extend(path.as_ref().and_then(|path| lookalike_warning(flag, path)));
+        }
         if config.wal_dir.is_some() {
             warnings.insert(
                 "ignoring --wal-dir for dkv's write-ahead log, which stays in the data directory".to_owned(),
@@ -143,6 +148,27 @@ impl Plan {
         }
     }
 
+    /// What the member could hold if it joined a cluster.
+    pub(super) fn fit(&self) -> Fit {
+        let quota_bytes = |is_on_disk| quota_rule(&self.config, is_on_disk).bytes(self.extras.memory.plan());
+        Fit {
+            engine: self.extras.engine.kind,
+            is_engine_named: self.config.engine.names_engine(),
+            quota_in_memory_bytes: quota_bytes(false),
+            quota_on_disk_bytes: quota_bytes(true),
+            free_disk_bytes: free_bytes(self.directory()),
+        }
+    }
+
+    /// Changes the engine of a member that has no store yet, and all that follows from it.
+    pub(super) fn take_engine(&mut self, engine: EngineKind) {
+        self.extras.engine.kind = engine;
+        let quota = quota_rule(&self.config, self.extras.engine.is_on_disk());
+        self.extras.quota = Some(quota);
+        self.settings.quota_bytes = quota.bytes(self.extras.memory.plan());
+        self.settings.snapshots = snapshot_policy(&self.config, &self.extras);
+    }
+
     /// The line that tells an operator how the member divides its memory.
     pub(super) fn describe_memory(&self) -> String {
         let memory = self.extras.memory.plan();
@@ -176,7 +202,7 @@ fn timeouts(config: &Config) -> Result<Timeouts, ConfigError> {
 
 fn extras(config: &Config) -> Result<Extras, ConfigError> {
     let mut extras = config.engine.apply(config.history.extras()?, &config.directory())?;
-    extras.quota = Some(quota_rule(config, &extras));
+    extras.quota = Some(quota_rule(config, extras.engine.is_on_disk()));
     // etcd takes any name at a restart, and RKE2 draws a new one whenever it forces a new cluster.
     extras.allows_new_name = config.stands_in_for_etcd || config.force_new_cluster;
     if config.shards.is_some() && extras.max_level < Level::HISTORY {
@@ -208,7 +234,7 @@ fn settings(
         pace: timeouts,
         snapshots: snapshot_policy(config, extras),
         segment_bytes: SEGMENT_BYTES,
-        quota_bytes: quota_rule(config, extras).bytes(extras.memory.plan()),
+        quota_bytes: quota_rule(config, extras.engine.is_on_disk()).bytes(extras.memory.plan()),
         recording: config.record.clone().map(|path| recorder::Settings {
             file: if path.is_dir() { path.join(format!("{}.rec", config.name())) } else { path },
             bytes_max: config.record_bytes,
@@ -239,9 +265,9 @@ fn asked_quota_bytes(config: &Config) -> Option<u64> {
     }
 }
 
-fn quota_rule(config: &Config, extras: &Extras) -> QuotaRule {
+fn quota_rule(config: &Config, is_on_disk: bool) -> QuotaRule {
     let asked_bytes = asked_quota_bytes(config);
-    if extras.engine.is_on_disk() {
+    if is_on_disk {
         QuotaRule::Fixed(asked_bytes.unwrap_or(UNLIMITED_BYTES))
     } else {
         QuotaRule::InMemory(asked_bytes)

@@ -87,7 +87,16 @@ impl ClusterService {
     }
 
     pub(crate) async fn member_promote(&self, request: MemberRequest) -> Result<MemberListResponse, Status> {
-        self.member.client.promote_member(NodeId(request.id)).await.map_err(errors::denied)?;
+        let id = NodeId(request.id);
+        // The leader refuses too, but etcd's error for that would blame the learner's lag.
+        if let Some(quota_bytes) = self.member.client.too_small_members().get(&id) {
+            return Err(Status::failed_precondition(format!(
+                "member {} cannot hold the store in its quota of {quota_bytes} bytes: restart it with --engine disk, \
+                 or with more memory and a larger quota",
+                self.member.client.label(id)
+            )));
+        }
+        self.member.client.promote_member(id).await.map_err(errors::denied)?;
         Ok(self.list())
     }
 

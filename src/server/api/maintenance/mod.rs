@@ -61,12 +61,21 @@ impl MaintenanceService {
             is_learner: !status.configuration.is_voter(status.id),
             db_size,
             db_size_in_use,
-            db_size_quota: bytes(self.member.client.quota_bytes()),
+            db_size_quota: bytes(self.member.client.cluster_quota_bytes()),
         })
     }
 
     pub(crate) async fn move_leader(&self, request: MoveLeaderRequest) -> Result<MoveLeaderResponse, Status> {
-        self.member.client.move_leader(NodeId(request.target_id)).await.map_err(errors::not_moved)?;
+        let client = &self.member.client;
+        let target = NodeId(request.target_id);
+        // Writes wait during a transfer, and one to such a voter would last until its timeout.
+        if client.is_silent_voter(target).await {
+            let label = client.label(target);
+            return Err(Status::failed_precondition(format!(
+                "member {label} is not responding, so it cannot become the leader: start it, or choose another voter"
+            )));
+        }
+        client.move_leader(target).await.map_err(errors::not_moved)?;
         Ok(MoveLeaderResponse { header: Some(self.member.header(Revision(0))) })
     }
 

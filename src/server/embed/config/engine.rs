@@ -162,6 +162,10 @@ impl EngineFlags {
         Ok(extras.engine(engine).cache_bytes(cache_bytes).direct_io(self.direct_io))
     }
 
+    pub(crate) fn names_engine(&self) -> bool {
+        self.engine.is_some()
+    }
+
     /// The warning for a flag that has no effect on the chosen engine.
     pub(crate) fn warning(&self, extras: &Extras) -> Option<String> {
         (self.cache_bytes.is_some() && !extras.engine.is_on_disk()).then(|| UNUSED_CACHE.to_owned())

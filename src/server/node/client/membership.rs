@@ -1,6 +1,7 @@
 //! The calls that list and change the members, and that move leadership.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::timeout;
@@ -91,6 +92,18 @@ impl Client {
     /// This member is not the leader, the target is not a voter, or the transfer timed out.
     pub async fn move_leader(&self, to: NodeId) -> Result<(), Failure> {
         self.request(Request::Transfer(to)).await.map(drop)
+    }
+
+    /// Whether this member leads, and a voter has not answered it for a while.
+    pub(crate) async fn is_silent_voter(&self, id: NodeId) -> bool {
+        let is_silent =
+            self.metrics.traffic().get(&id).is_some_and(|peer| peer.is_silent.load(Ordering::Relaxed));
+        if !is_silent || !self.raft_status().configuration.is_voter(id) {
+            return false;
+        }
+        // That verdict is from the latest poll, and the voter may have returned since.
+        let followers = self.status().await.map(|status| status.followers).unwrap_or_default();
+        followers.get(&id).is_some_and(|follower| !follower.heard)
     }
 
     /// Transfers leadership to another voter if this member is the leader. Call it before a shutdown, so that

@@ -28,7 +28,7 @@ use super::metrics::Metrics;
 use super::metrics::activity::SLOW_READ;
 use super::metrics::integrity::Integrity;
 use super::metrics::slowness::Part;
-use super::quota::{Memory, MemoryPlan, Quota, QuotaUsage};
+use super::quota::{Memory, MemoryPlan, Quota, QuotaUsage, UNLIMITED_BYTES};
 use super::runtime::wake_soon;
 #[doc(no_inline)]
 pub use super::status::RaftStatus;
@@ -41,12 +41,13 @@ use super::storage::engine::{Monitor, Options, SharedEngine, Stores};
 use super::storage::wal::Archive;
 use crate::core::auth;
 use crate::core::geo;
-use crate::core::host::metadata::Metadata;
+use crate::core::host::joining::Demand;
+use crate::core::host::metadata::{Metadata, Roster, advertised_capacity};
 pub(crate) use crate::core::host::oversized::OVERSIZED;
 pub(crate) use crate::core::host::renewals;
 use crate::core::host::{Input, Outcome, Reply, Request, Timeouts};
 use crate::core::kv::LeaseId;
-use crate::core::machine::{EntryLimits, Level, Meta};
+use crate::core::machine::{EntryLimits, Level, Meta, Tables};
 use crate::core::raft::{NodeId, Refusal};
 use crate::core::replica::Failure;
 use crate::core::takeover::{self, AccountsMark, Phase};
@@ -266,9 +267,40 @@ impl Client {
         self.config.quota.current().own_bytes
     }
 
+    /// The quota of the whole member, which its replicas of data groups share.
+    pub(crate) fn member_quota_bytes(&self) -> u64 {
+        let sizing = self.config.quota.sizing();
+        sizing.quota.bytes(sizing.plan)
+    }
+
     /// The size at which this member refuses puts: its own quota, or that of a smaller member.
     pub(crate) fn cluster_quota_bytes(&self) -> u64 {
         self.config.quota.current().limit_bytes()
+    }
+
+    /// The member whose quota binds the cluster, and that quota. Of equal quotas, the lowest id has it. Returns `None` if
+    /// no member that has joined advertises a quota.
+    pub(crate) fn smallest_quota(&self) -> Option<(NodeId, u64)> {
+        let smallest = self.binding_quotas().into_iter().min_by_key(|(id, bytes)| (*bytes, *id));
+        smallest.filter(|(_, bytes)| *bytes < UNLIMITED_BYTES)
+    }
+
+    /// The quota that each member advertises. That of a member which has not joined is unlimited.
+    pub(crate) fn binding_quotas(&self) -> BTreeMap<NodeId, u64> {
+        let Roster { configuration, members } = self.published.roster.latest().value;
+        let quota = |id| Some((id, advertised_capacity(members.get(id)?)?.put_bytes()));
+        configuration.members().filter_map(quota).collect()
+    }
+
+    /// The new members whose quota cannot hold the store, each with that quota. It binds no other member yet, and such a
+    /// member is not promoted.
+    pub(crate) fn too_small_members(&self) -> BTreeMap<NodeId, u64> {
+        let roster = self.published.roster.latest().value;
+        let binding_bytes = self.smallest_quota().map_or(u64::MAX, |(_, bytes)| bytes);
+        let demand = Demand::of(self.latest().usage(), binding_bytes, self.config.is_sharded);
+        let pending =
+            roster.configuration.members().filter_map(|id| Some((id, roster.pending_quota_bytes(id)?)));
+        pending.filter(|(_, bytes)| !demand.is_met_by(*bytes)).collect()
     }
 
     /// How this member divides its memory.

@@ -13,6 +13,9 @@ use crate::core::raft::NodeId;
 pub(crate) trait DataGroups: Send + Sync {
     /// Begins or continues to take a member out of all groups. Returns whether it has left them.
     async fn release(self: Arc<Self>, member: NodeId) -> bool;
+
+    /// The replicas of data groups on this member.
+    fn local_replicas(&self) -> Vec<Arc<Client>>;
 }
 
 /// Why a member is not removed yet. Each cause may pass.
@@ -43,10 +46,15 @@ impl Remover {
         assert!(self.groups.set(groups).is_ok(), "a member starts its data groups once");
     }
 
+    /// The data groups, if the cluster is sharded and they run.
+    pub(crate) fn data_groups(&self) -> Option<Arc<dyn DataGroups>> {
+        self.groups.get().and_then(Weak::upgrade)
+    }
+
     /// Takes the steps of `dkv member remove`, with the same checks.
     pub(crate) async fn remove(&self, client: &Client, member: NodeId) -> Result<(), NotRemoved> {
         if self.is_sharded {
-            let groups = self.groups.get().and_then(Weak::upgrade).ok_or(NotRemoved::Unfinished)?;
+            let groups = self.data_groups().ok_or(NotRemoved::Unfinished)?;
             if !groups.release(member).await {
                 return Err(NotRemoved::HasReplicas);
             }

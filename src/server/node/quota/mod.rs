@@ -32,7 +32,7 @@ pub(crate) use self::memory::Memory;
 pub(crate) use self::memory::claim_process;
 pub(crate) use self::plan::MemoryPlan;
 pub(crate) use self::pressure::{Assessment, Estimate, Pressure};
-pub(crate) use self::sizing::{QuotaRule, Sizing, history_plan_at_start};
+pub(crate) use self::sizing::{QuotaRule, Sizing, UNLIMITED_BYTES, history_plan_at_start};
 use crate::core::host::metadata::Capacity;
 use crate::core::kv::Revision;
 use crate::core::machine::{Tables, Usage};

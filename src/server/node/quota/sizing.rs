@@ -11,7 +11,7 @@ use crate::core::host::{HISTORY_SHARE, Keep, MemoryBounds, Retention};
 use crate::core::machine::Usage;
 
 /// An advertised quota of this size stands for none.
-const UNLIMITED_BYTES: u64 = 1 << 60;
+pub(crate) const UNLIMITED_BYTES: u64 = 1 << 60;
 
 /// A fall by less than one in so many parts changes no quota. A machine's memory varies a little between boots.
 const NOTICED_PARTS: u64 = 64;

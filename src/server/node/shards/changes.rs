@@ -13,6 +13,7 @@ use crate::core::raft::NodeId;
 use crate::core::replica::Failure;
 use crate::core::shard::admin::{MoveSize, Objection, Survey};
 use crate::core::shard::{Change, ChangeError, GroupId, Map, Move, Query, Reply, Request, Shipped};
+use crate::server::node::client::Client;
 use crate::server::node::client::removal::DataGroups;
 
 /// How long the slots of a change are measured. If that does not settle it, the move finds out whether they fit.
@@ -136,5 +137,9 @@ impl Shards {
 impl DataGroups for Shards {
     async fn release(self: Arc<Self>, member: NodeId) -> bool {
         self.take_out(member).await.is_ok()
+    }
+
+    fn local_replicas(&self) -> Vec<Arc<Client>> {
+        self.replicas().into_values().collect()
     }
 }

@@ -18,12 +18,12 @@ const MEMBER_WAIT: Duration = Duration::from_secs(2);
 pub(super) const TRY_AGAIN: u8 = 0;
 pub(super) const REFUSED: u8 = 2;
 
+pub(super) const NO_LEADER: &str =
+    "the cluster has no leader: start its other members, or see `dkv recover --help` if most are lost";
+
 fn explain(rejection: &Rejection<NotRemoved>) -> String {
     match rejection {
-        Rejection::NoLeader => {
-            "the cluster has no leader: start its other members, or see `dkv recover --help` if most are lost"
-                .to_owned()
-        }
+        Rejection::NoLeader => NO_LEADER.to_owned(),
         Rejection::Unfinished => "the cluster did not complete the change of members".to_owned(),
         Rejection::Closed => {
             "the cluster does not let a process without a peer certificate join: run `dkv config set open-join on`, \

@@ -16,12 +16,13 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, interval_at, sleep, timeout};
 
-use super::applications::{REFUSED, TRY_AGAIN};
+use super::applications::{NO_LEADER, REFUSED, TRY_AGAIN};
 use super::failures::explain;
 use super::handshake::HANDSHAKE_TIMEOUT;
 use super::links::Links;
 use super::opening::{HANDSHAKES_MAX, Opening, read_opening};
 use super::rpc::{self, Inquiry, Welcome, ask, text};
+use super::survey::Survey;
 use super::token::match_of;
 use crate::core::codec::{DecodeError, Reader, Wire, Writer, from_bytes, to_bytes};
 use crate::core::host::address::Address;
@@ -133,12 +134,16 @@ fn welcome_of(response: &[u8]) -> Result<Welcome, Setback> {
     }
 }
 
-/// Asks the member at `seed` to add this process, unless its cluster has another token.
+/// Decides whether a process can hold the store. The error tells the operator why not.
+pub(crate) type Check<'a> = &'a mut (dyn FnMut(Survey) -> Result<(), String> + Send);
+
+/// Asks the member at `seed` to add this process, unless its cluster has another token or too large a store.
 async fn join_through(
     links: &Links,
     seed: &str,
     application: &Application,
     token: Option<&str>,
+    check: Check<'_>,
     wait: Duration,
 ) -> Result<Welcome, Setback> {
     if let Some(token) = token {
@@ -151,6 +156,12 @@ async fn join_through(
             .await
             .map_err(|error| Setback::Final(error.to_string()))?;
     }
+    // This comes before the application, which may remove a member.
+    match Survey::ask(links, seed, &application.name, wait).await? {
+        Some(survey) if !survey.is_current => return Err(Setback::Passing(NO_LEADER.to_owned())),
+        Some(survey) => check(survey).map_err(Setback::Final)?,
+        None => {}
+    }
     welcome_of(&ask(links, seed, &Inquiry::Join(application.clone()), wait).await?)
 }
 
@@ -160,12 +171,13 @@ pub(crate) async fn join(
     seeds: &[String],
     application: Application,
     token: Option<&str>,
+    check: Check<'_>,
     wait: Duration,
 ) -> Result<Welcome, NotJoined> {
     let until = Instant::now() + JOIN_PATIENCE;
     let mut failures = BTreeMap::new();
     for seed in seeds.iter().cycle().take_while(|_| Instant::now() < until) {
-        let reason = match join_through(links, seed, &application, token, wait).await {
+        let reason = match join_through(links, seed, &application, token, check, wait).await {
             Ok(welcome) => return Ok(welcome),
             Err(Setback::Final(reason)) => return Err(NotJoined([(seed.clone(), reason)].into())),
             Err(Setback::Passing(reason)) => reason,

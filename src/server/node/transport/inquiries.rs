@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::applications;
 use super::handshake::Hello;
 use super::links::Incoming;
 use super::rpc::{Inquiry, Server, answer_token, respond};
+use super::{applications, survey};
 use crate::core::codec::to_bytes;
 use crate::core::host::admission::Claim;
 use crate::core::host::seeds;
@@ -61,6 +61,7 @@ pub(super) async fn serve(
         Inquiry::Token(_, token) => return answer_token(&mut incoming, server.judge(&token)).await,
         Inquiry::Identify(url) => server.identify(&url).await,
         Inquiry::Join(application) => applications::answer_application(application, server).await,
+        Inquiry::Survey(name) => survey::answer(&name, server).await,
         Inquiry::Members(_) => server.welcome(own.member),
         Inquiry::Meet => to_bytes(&seeds::Answer::Running(own.cluster)),
         Inquiry::Withdraw(Hello { claim, .. }) => {

@@ -24,6 +24,7 @@ mod receipts;
 pub(crate) mod requests;
 #[doc(hidden)]
 pub mod rpc;
+pub(crate) mod survey;
 pub mod tcp;
 pub(crate) mod token;
 

@@ -10,6 +10,7 @@
 //!           9 u8  cluster u64                    list the members
 //!          11 u8  optional cluster u64  token: bytes   is this your [token](super::token)?
 //!          12 u8  as for 7                       add me in the place of the lost member that has my name
+//!          13 u8  name: bytes                    [what must I hold](super::survey), if I join with this name?
 //! response  length u32  content
 //! ```
 //!
@@ -65,6 +66,8 @@ pub(super) enum Inquiry {
     Members(u64),
     /// Is this the token of this cluster, or of the seed that has none yet?
     Token(Option<u64>, String),
+    /// What must a new member with this name hold?
+    Survey(String),
 }
 
 /// What a joining member learns from the cluster.
@@ -117,6 +120,10 @@ impl Inquiry {
                 cluster.encode(&mut content);
                 content.put_bytes(token.as_bytes());
             }
+            Inquiry::Survey(name) => {
+                content.put_u8(13);
+                content.put_bytes(name.as_bytes());
+            }
         }
         content
     }
@@ -136,6 +143,7 @@ impl Inquiry {
             8 => Inquiry::Meet,
             9 => Inquiry::Members(reader.u64()?),
             11 => Inquiry::Token(Wire::decode(&mut reader)?, text(&mut reader)?),
+            13 => Inquiry::Survey(text(&mut reader)?),
             _ => return Ok(None),
         };
         reader.finish()?;
@@ -398,6 +406,7 @@ mod tests {
             Inquiry::Meet,
             Inquiry::Members(7),
             Inquiry::Token(Some(7), "first".to_owned()),
+            Inquiry::Survey("n".to_owned()),
         ] {
             let content = inquiry.content();
             assert_eq!(Inquiry::of(&content), Ok(Some(inquiry)));

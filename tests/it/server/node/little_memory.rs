@@ -5,7 +5,7 @@ use tonic::Code;
 
 use crate::kit::grpc::{ask, assert_refused};
 use crate::kit::requests::{fill, put};
-use crate::kit::{Cluster, Fault, Member, Scratch, despite_async, eventually};
+use crate::kit::{Cluster, Fault, Member, Scratch, despite_async, eventually, parse};
 
 /// Three members on disk, of which the last has these flags instead.
 fn with_small_member(name: &str, flags: &[&str]) -> (Cluster, [Member; 3]) {
@@ -71,6 +71,9 @@ async fn the_smallest_quota_stops_puts_at_every_member() {
     assert!(accepted >= 38 && refusal.message().contains("database space exceeded"), "{accepted}: {refusal}");
     eventually("the alarm", || small.get("/health").text().contains("NOSPACE"));
     assert!(large.doctor().contains("but a smaller member allows only 3.8 MiB"), "{}", large.doctor());
+    let statuses = parse(&large.request(&["status", "--cluster", "--json"]));
+    assert_eq!([0, 1, 2].map(|at| statuses[at]["quota_bytes"].as_u64()), [Some(4_000_000); 3]);
+    assert_eq!(parse(&large.get("/status").text())["usage"]["quota_bytes"], 4_000_000);
 
     // The refusals go on while the small member is down, so the others must explain them.
     drop(small);
@@ -134,14 +137,15 @@ async fn a_smaller_member_that_joins_compacts_no_history() {
     let cluster = Cluster::new("smaller-joiner");
     let [large, _other, replaced] = cluster.start_steady_members([&["--auto-compaction-retention=1h"]; 3]);
     let channel = large.connect().await;
-    for _ in 0..50 {
-        ask(&channel, "KV/Put", &put("k", 1_000_000)).await.expect("the store has space");
-    }
     drop(replaced);
     std::fs::remove_dir_all(cluster.directory(2)).expect("the directory exists");
     let flags = ["--replace", "--auto-compaction-retention=1h", "--memory-limit=128MiB"];
     let small = cluster.try_start_member(2, &[0, 1, 2], &flags).expect("the member starts").ready();
     eventually("the smaller quota", || large.doctor().contains("a smaller member allows only 42.7 MiB"));
+    // The 45th value and its history fill the smaller quota.
+    for _ in 0..45 {
+        ask(&channel, "KV/Put", &put("k", 1_000_000)).await.expect("the store has space");
+    }
     eventually("the advice", || small.doctor().contains("dkv compacts no history for that"));
     let refusal = ask(&channel, "KV/Put", &put("k", 1)).await;
     assert_refused(refusal, Code::ResourceExhausted, "database space exceeded");

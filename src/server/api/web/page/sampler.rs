@@ -73,7 +73,7 @@ fn usage(router: &Router) -> Usage {
         usage.size_bytes += db_sizes(client.engine_monitor(), &view)[0];
         usage.used_bytes += client.used_bytes(&view);
         usage.keys += view.key_count() as u64;
-        quota_bytes = quota_bytes.saturating_add(client.quota_bytes());
+        quota_bytes = quota_bytes.saturating_add(client.cluster_quota_bytes());
     }
     usage.quota_bytes = (1..QUOTA_BYTES_MAX).contains(&quota_bytes).then_some(quota_bytes);
     usage

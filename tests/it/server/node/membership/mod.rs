@@ -5,3 +5,4 @@ mod crossed_clusters;
 mod joining;
 mod late_members;
 mod refused_starts;
+mod routine_steps;
