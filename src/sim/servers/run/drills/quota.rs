@@ -90,8 +90,9 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
         let Reply::Added(new) = self.expect_success(ELECTION, addition)? else {
             return Err("an addition names no member".into());
         };
-        // Either the live keys do not fit, or only their history does not.
-        let quota_bytes = *self.random.pick(&[1, self.usage()?.total_bytes() - 1000]);
+        // Either the live keys do not fit, or only their history does not. A replica of a shard need not hold that.
+        let lacks_only_history = !self.cluster.settings_mut().is_sharded && self.random.chance(500);
+        let quota_bytes = if lacks_only_history { self.usage()?.total_bytes() - 1000 } else { 1 };
         let capacity = Capacity { quota_bytes, entry: EntryLimits::HIGHEST, fit: None };
         self.cluster.settings_mut().capacities.insert(new, capacity);
         self.perform(Action::Install(new, Release::Latest));
