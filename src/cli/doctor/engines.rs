@@ -81,6 +81,8 @@ impl fmt::Display for MemberEngine {
             write!(f, ", {:.1} MiB on disk", mebibytes(bytes))?;
         }
         match self.quota_bytes {
+            // The status has the quota that binds, and not the member's own.
+            Some(bytes) if Some(bytes) == self.smallest_quota_bytes => write!(f, ", a larger quota or none")?,
             Some(bytes) => write!(f, ", quota {:.1} MiB", mebibytes(bytes))?,
             None => write!(f, ", no quota")?,
         }

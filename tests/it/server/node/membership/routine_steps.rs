@@ -117,7 +117,7 @@ fn a_silent_voter_gets_no_leadership_and_leaves_no_metrics_when_it_is_removed() 
     };
     assert!(has_series(&cluster));
     cluster.members[2] = None;
-    cluster.dkv.await_log("a", "c is not responding");
+    eventually("the silence", || cluster.member(0).metric_sum(&["dkv_peer_answers{"]) == Some(1));
     let error = cluster.error("move-leader c");
     assert!(error.contains("member c (3) is not responding"), "{error}");
 
