@@ -6,6 +6,8 @@
 //! The monitors only watch. They are no part of the [`Cluster`], so they add no states to a model of it.
 
 mod calls;
+#[cfg(test)]
+mod tests;
 
 use alloc::collections::BTreeMap;
 use alloc::format;
