@@ -245,6 +245,7 @@ fn text(summary: &Summary) -> String {
         summary.checked(),
         if faults.is_empty() { "none".to_owned() } else { faults.join(", ") },
     );
+    text += &format!("verdicts {}\n", summary.verdicts);
     if let Some(stores) = &summary.stores {
         text += &format!("engines  {}: {stores}\n", summary.engines.join(", "));
     }

@@ -69,6 +69,8 @@ pub(crate) enum Kind {
     LargePackets,
     /// Give two followers uneven shares of the leader's link under large writes, and swap them; only if named
     UnevenShares,
+    /// Isolate or stall one member or all for so long that their verdicts must show it; by default from one minute on
+    LongOutage,
     /// Upgrade a member or roll it back. `--upgrade-from` selects this.
     #[value(skip)]
     SwitchRelease,
@@ -136,7 +138,7 @@ impl Kind {
         matches!(
             self,
             Kill | PowerCut | Pause | Isolate | Split | Slow | Lossy | Hold | RollingRestart | Transfer
-        )
+        ) || self == Kind::LongOutage
     }
 
     /// Explains why this fault does not suit a run with or without `--regions` and `--links`.
@@ -187,6 +189,7 @@ impl Kind {
             Kind::OneWayDials => "one-way-dials",
             Kind::LargePackets => "large-packets",
             Kind::UnevenShares => "uneven-shares",
+            Kind::LongOutage => "long-outage",
             Kind::SwitchRelease => "switch-release",
             Kind::DisturbStart => "disturb-start",
             Kind::DisturbEtcd => "disturb-etcd",

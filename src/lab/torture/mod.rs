@@ -12,6 +12,8 @@
 //!
 //! Beside the clients run watchers, lease clients and a compactor, which are in [`streams`] with their checks.
 //!
+//! In every run, [`verdicts`] checks that no member looks healthy while its clients fail.
+//!
 //! A sharded cluster gets another load and other checks, which are in [`shards`].
 //!
 //! Under the faults of [`overload`] and [`partial`], the cluster must go on to give [`service`].
@@ -58,6 +60,7 @@ mod summary;
 mod takeover;
 mod thread;
 mod upgrade;
+mod verdicts;
 
 use std::fs;
 use std::io::{self, IsTerminal};
@@ -86,6 +89,7 @@ pub(crate) use self::summary::Summary;
 use self::takeover::TakeoverActivity;
 pub(crate) use self::takeover::takeover_clients_min;
 use self::upgrade::OldRelease;
+use self::verdicts::VerdictActivity;
 use super::proxy::udp::DatagramCounts;
 use crate::cli::supervisor::{self, Engines};
 
@@ -97,6 +101,9 @@ pub(crate) const CACHE_BYTES: u64 = 1 << 20;
 
 /// How long a client may take to finish its last operation.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A shorter run has no `long-outage` by default, because one would take much of its time.
+const LONG_RUN: Duration = Duration::from_secs(60);
 
 /// The files of a run, in its output directory.
 const HISTORY: &str = "history.jsonl";
@@ -157,6 +164,7 @@ impl Options {
             kinds.extend(<Kind as clap::ValueEnum>::value_variants());
             // Each of these takes up to half a minute, and would crowd the others out of a short run.
             kinds.retain(|kind| !kind.is_partial_failure());
+            kinds.retain(|kind| *kind != Kind::LongOutage || self.duration >= LONG_RUN);
             kinds.retain(|kind| old_release.is_none_or(|old| old.tolerates(*kind)));
             kinds.retain(|kind| *kind != Kind::InterruptCopy || self.engines.any_on_disk());
             kinds.retain(|kind| {
@@ -213,6 +221,7 @@ struct Run {
     history: History,
     findings: Vec<Finding>,
     checked: Checked,
+    verdicts: VerdictActivity,
     /// `None` if the cluster is not sharded.
     shards: Option<ShardActivity>,
     /// `None` unless the run had linked clusters.

@@ -202,6 +202,7 @@ impl Nemesis<'_> {
             Kind::OneWayDials => self.fail_dials().await,
             Kind::LargePackets => self.lose_large_packets().await,
             Kind::UnevenShares => self.share_unevenly().await,
+            Kind::LongOutage => self.cause_long_outage().await,
         }
     }
 

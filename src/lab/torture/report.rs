@@ -51,6 +51,7 @@ pub(super) fn html(run: &Run, summary: &Summary) -> String {
         summary.unknown,
     );
     let _ = write!(page, "<p>Also checked: {}.</p>", escape(&summary.checked()));
+    let _ = write!(page, "<p>Verdicts: {}.</p>", run.verdicts);
     if let Some(reads) = &run.leader_reads {
         let _ = write!(page, "<p>{reads}.</p>");
     }

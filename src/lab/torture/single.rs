@@ -20,6 +20,7 @@ use super::shards::Load;
 use super::stores::StoreActivity;
 use super::streams::{self, Streams};
 use super::upgrade::OldRelease;
+use super::verdicts::{self, Verdicts};
 use super::{Kind, Options, Progress, Run, convergence, inject_faults, join_clients, thread};
 use crate::lab::proxy::Proxy;
 use crate::server::node::EngineKind;
@@ -162,6 +163,7 @@ impl Harness<'_> {
         };
         configure(&mut nemesis, options).await.map_err(|error| HarnessError::Bootstrap(Box::new(error)))?;
         let sampler = options.read_lease.map(|_| Sampler::start(&addresses));
+        let mut verdicts = Verdicts::start([&*nemesis.members], recorder);
         let end = recorder.now() + duration;
         let streams = sharded.is_none().then(|| {
             Streams::start(addresses.clone(), None, recorder.clone(), random, &mut tasks, &stop_clients, end)
@@ -179,12 +181,17 @@ impl Harness<'_> {
         }
 
         stop_clients.send_replace(true);
+        verdicts.stop_clients().await;
         join_clients(tasks).await?;
         proxy.heal();
         // A cluster that has already failed need not recover.
         if run.findings.is_empty() {
             self.check_recovery(&mut nemesis, &addresses, sharded.as_ref(), streams.as_ref(), run).await;
         }
+        if run.findings.is_empty() {
+            run.findings.extend(verdicts::check_recovery(nemesis.members, options).await);
+        }
+        verdicts.finish(run);
         if let Some(streams) = streams {
             streams.finish();
         }

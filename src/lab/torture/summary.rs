@@ -10,6 +10,7 @@ use super::shards::ShardActivity;
 use super::stores::StoreActivity;
 use super::streams::Checked;
 use super::takeover::TakeoverActivity;
+use super::verdicts::VerdictActivity;
 use super::{HISTORY, Options, REPORT, Run};
 use crate::lab::bench::load::percentile_ms;
 use crate::lab::proxy::udp::DatagramCounts;
@@ -30,6 +31,7 @@ pub(crate) struct Summary {
     pub(crate) per_second: f64,
     pub(crate) latency_ms: Latencies,
     checked: Checked,
+    pub(crate) verdicts: VerdictActivity,
     /// `None` if the cluster is not sharded.
     #[serde(skip_serializing_if = "Option::is_none")]
     shards: Option<ShardActivity>,
@@ -104,6 +106,7 @@ impl Summary {
             per_second: latencies.len() as f64 / run.elapsed.as_secs_f64().max(0.001),
             latency_ms: Latencies { p50, p99, max },
             checked: run.checked,
+            verdicts: run.verdicts,
             shards: run.shards,
             links: run.links.clone(),
             takeover: run.takeover,

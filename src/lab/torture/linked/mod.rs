@@ -24,6 +24,7 @@ use super::history::Recorder;
 use super::members::{Members, Settings};
 use super::nemesis::Nemesis;
 use super::stores::StoreActivity;
+use super::verdicts::{self, Verdicts};
 use super::{Kind, Options, Progress, Run, inject_faults, join_clients};
 use crate::lab::mesh::{Mesh, Region};
 use crate::lab::proxy::Proxy;
@@ -72,6 +73,7 @@ pub(super) async fn torture(options: &Options) -> Result<Run, HarnessError> {
     mesh.link(&[PREFIX.to_owned()], CHANGE_TIMEOUT).await?;
 
     let load = Load::new(targets, recorder.clone());
+    let mut verdicts = Verdicts::start(clusters.iter().map(|(members, _)| members), &recorder);
     let stop = watch::Sender::new(false);
     let log = |what: &str| progress.log_at(recorder.now(), what);
     let (cuts, local): (Vec<_>, Vec<_>) =
@@ -89,7 +91,8 @@ pub(super) async fn torture(options: &Options) -> Result<Run, HarnessError> {
         stop: stop.subscribe(),
     });
     let nemeses = nemeses.collect();
-    let rounds = Rounds { options, mesh, nemeses, cuts, load: &load, recorder: &recorder, random, log: &log };
+    let rounds =
+        Rounds { options, mesh: &mesh, nemeses, cuts, load: &load, recorder: &recorder, random, log: &log };
     let (result, is_interrupted) =
         inject_faults(rounds.run(), &stop, options.duration, &progress, &recorder, None).await;
     let elapsed = recorder.now();
@@ -99,27 +102,32 @@ pub(super) async fn torture(options: &Options) -> Result<Run, HarnessError> {
         Err(Error::Cluster(error)) => Some(Finding::new(error.what(), error.to_string())),
         Err(Error::Harness(error)) => return Err(error),
     };
+    let mut run =
+        Run { kinds, findings: finding.into_iter().collect(), is_interrupted, elapsed, ..Run::default() };
+    verdicts.stop_clients().await;
+    for (members, _) in &clusters {
+        if run.findings.is_empty() {
+            run.findings.extend(verdicts::check_recovery(members, options).await);
+        }
+    }
+    verdicts.finish(&mut run);
     progress.finish();
     for (members, _) in &mut clusters {
         members.kill_all().await;
     }
     let logs = clusters.iter().flat_map(|(members, _)| members.logs());
     Ok(Run {
-        kinds,
         history: recorder.finish()?,
-        findings: finding.into_iter().collect(),
         links: Some(activity),
         stores: options.engines.any_on_disk().then(|| StoreActivity::of(logs)),
-        is_interrupted,
-        elapsed,
-        ..Run::default()
+        ..run
     })
 }
 
 /// The driver of the rounds.
 struct Rounds<'a> {
     options: &'a Options,
-    mesh: Mesh,
+    mesh: &'a Mesh,
     /// One for each cluster.
     nemeses: Vec<Nemesis<'a>>,
     /// The faults between clusters that can be chosen.

@@ -28,6 +28,7 @@ use super::nemesis::Nemesis;
 use super::single::{check_entries, check_members};
 use super::stores::StoreActivity;
 use super::streams::{Source, Streams};
+use super::verdicts::{self, Verdicts};
 use super::{Kind, Options, Progress, Run, join_clients};
 use crate::lab::proxy::Proxy;
 use crate::sim::cluster::random::Random;
@@ -70,6 +71,7 @@ pub(super) async fn torture(options: &Options, etcd_program: &Path) -> Result<Ru
     let addresses: Vec<_> = members.client_addresses().into_values().collect();
 
     let log = |what: &str| progress.log_at(recorder.now(), what);
+    let mut verdicts = Verdicts::start([&members], &recorder);
     let mut load = Load { clients: JoinSet::new(), streams: None, stop: watch::Sender::new(false) };
     let nemesis = Nemesis {
         members: &mut members,
@@ -98,6 +100,7 @@ pub(super) async fn torture(options: &Options, etcd_program: &Path) -> Result<Ru
     }
     run.elapsed = recorder.now();
     load.stop.send_replace(true);
+    verdicts.stop_clients().await;
     join_clients(load.clients).await?;
 
     operator.etcd.kill_all().await;
@@ -108,6 +111,10 @@ pub(super) async fn torture(options: &Options, etcd_program: &Path) -> Result<Ru
         }
         streams.finish();
     }
+    if run.findings.is_empty() && !run.is_interrupted {
+        run.findings.extend(verdicts::check_recovery(operator.nemesis.members, options).await);
+    }
+    verdicts.finish(&mut run);
     progress.finish();
     let mut activity = operator.activity;
     members.kill_all().await;

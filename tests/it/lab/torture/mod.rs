@@ -48,6 +48,7 @@ fn what_ships_keeps_its_promises() {
     assert!(!porcupine_refuses(&history.operations), "Porcupine finds the history not linearizable");
     let checked = |what: &str| summary["checked"][what].as_u64().expect("the field is a number");
     assert!(checked("watches") > 0, "{summary}");
+    assert!(summary["verdicts"]["polls"].as_u64() > Some(0), "{summary}");
     assert!(summary["enough"] == false || (checked("events") > 0 && checked("leases") > 0), "{summary}");
     let report = fs::read_to_string(out.join("report.html")).expect("there is a report");
     // How much happens in that time depends on the machine.
