@@ -104,7 +104,7 @@ const stage = element('section', '', element('div', '', once, steady, button('Pa
 stage.id = 'stage';
 stage.ariaLabel = 'Break the cluster';
 document.querySelector('main').before(stage);
-// The logs belong next to the buttons.
+// The logs belong next to the buttons. Findings come and go below them, so that no button moves under the pointer.
 const logs = document.getElementById('logs');
 logs.open = true;
 document.querySelector('main').prepend(logs);

@@ -45,6 +45,7 @@ pub(crate) mod in_process;
 pub(crate) mod log_files;
 pub(crate) mod machines;
 mod member;
+pub(crate) mod page;
 pub(crate) mod peers;
 pub(crate) mod porcupine;
 mod ports;

@@ -10,6 +10,7 @@ mod rewind;
 mod snapshot_format;
 mod snapshots;
 mod takeover;
+mod takeover_page;
 
 use std::fs::{self, File};
 use std::path::Path;

@@ -6,6 +6,7 @@ use std::path::Path;
 
 use super::{Node, await_backup, dkv, words};
 use crate::kit::browser::Browser;
+use crate::kit::page::await_finding;
 use crate::kit::{Scratch, change_file, eventually, free_port, move_leader, parse, run};
 
 const LAST_SUCCESS: &str = "dkv_backup_last_success_timestamp_seconds";
@@ -260,7 +261,7 @@ fn the_page_shows_a_failure_and_the_age_of_the_latest_backup() {
     browser.await_text("the backup to <i>/backups failed");
     node.dkv("user add root:r");
     node.dkv("auth enable");
-    browser.await_text("backups are failing");
+    await_finding(&browser, "failed-backup", "backups are failing; dkv status shows more");
     fs::create_dir(scratch.join("<i>")).expect("the directory is writable");
     browser.await_true("document.getElementById('backups').textContent.match(/ s ago.*Failed attempts:/)");
 }

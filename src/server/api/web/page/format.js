@@ -18,3 +18,9 @@ export function span(seconds) {
 
 /** The time of day in the browser's zone, as HH:MM:SS. */
 export const clock = (ms) => new Date(ms).toTimeString().slice(0, 8);
+
+/** A time of today as HH:MM:SS, and any other with its date. */
+export function moment(ms) {
+  const day = (time) => new Date(time).toLocaleDateString('en-GB', { dateStyle: 'medium' });
+  return day(ms) === day(Date.now()) ? clock(ms) : `${day(ms)}, ${clock(ms)}`;
+}

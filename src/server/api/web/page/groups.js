@@ -1,6 +1,5 @@
 // Adds the data groups of a sharded cluster to the status page. The rest of the page shows the meta group.
 
-import { checks, failure, outage } from '/overview.js';
 import { element, find } from '/page.js';
 
 const PERIOD_MS = 1000;
@@ -65,35 +64,22 @@ function describeMoves({ groups, moves }) {
   return `Moving slots ${slots} from group ${from} to group ${to}: ${step}.${queue}`;
 }
 
-/** One line for each kind of trouble, because a dead member affects many groups. */
-function problemsOf({ groups }) {
-  const describe = (make, text, some) => (some.length > 0 ? [make(`${text}: ${some.map(({ group }) => group).join(', ')}`)] : []);
-  const hasFault = ({ replicas }) => replicas.some((replica) => condition(replica)[0] === 'bad');
-  return [
-    ...describe(outage, 'data groups without a leader', groups.filter((group) => !leaderOf(group))),
-    ...describe(failure, 'data groups with a failed replica', groups.filter(hasFault)),
-  ];
-}
-
 let shown = '';
-let problems = [];
-checks.push(() => problems);
 
 async function poll() {
   try {
     const response = await fetch('/shards', { signal: AbortSignal.timeout(TIMEOUT_MS) });
     const text = await response.text();
     if (!response.ok) {
-      problems = [failure(`cannot list the data groups: ${text}`)];
+      changes.textContent = `Cannot list the data groups: ${text}`;
     } else if (text !== shown) {
       const report = JSON.parse(text);
       rows.replaceChildren(...report.groups.map(row));
       changes.textContent = describeMoves(report);
-      problems = problemsOf(report);
     }
     shown = text;
   } catch {
-    // The summary already says that the connection is lost.
+    // A finding already says that the connection is lost.
   }
   setTimeout(poll, PERIOD_MS);
 }

@@ -1,8 +1,7 @@
 // Shows the links to other clusters. Only the leader knows their state and their lag.
 
 import { count } from '/format.js';
-import { checks, failure } from '/overview.js';
-import { element, fill, find, leader, listeners, witness } from '/page.js';
+import { element, fill, find, listeners, witness } from '/page.js';
 
 function row(link) {
   const lag = link.lag_ms === null ? '–' : `${count(link.lag_ms)} ms`;
@@ -15,9 +14,4 @@ listeners.push(() => {
   const links = witness()?.status.links ?? [];
   fill(find('links').querySelector('tbody'), links.map(row));
   find('links').hidden = links.length === 0;
-});
-
-checks.push(() => {
-  const broken = leader()?.status.links?.filter((link) => link.problem) ?? [];
-  return broken.map((link) => failure(`link ${link.name} for ${link.prefix} is ${link.state}: ${link.problem}`));
 });

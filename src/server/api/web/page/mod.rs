@@ -55,6 +55,7 @@ pub fn files(path: &str) -> Option<Response<Body>> {
         "/page.css" => file("text/css; charset=utf-8", include_str!("page.css")),
         "/page.js" => file(SCRIPT, include_str!("page.js")),
         "/chart.js" => file(SCRIPT, include_str!("chart.js")),
+        "/findings.js" => file(SCRIPT, include_str!("findings.js")),
         "/format.js" => file(SCRIPT, include_str!("format.js")),
         "/links.js" => file(SCRIPT, include_str!("links.js")),
         "/logs.js" => file(SCRIPT, include_str!("logs.js")),

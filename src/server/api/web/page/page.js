@@ -89,9 +89,8 @@ export function lag(member, lead) {
 }
 
 /** What the leader, or else any member, lists about a member: `null` if it is removed, `undefined` if that is unknown. */
-export function listed(member) {
+export function listed(member, source = witness()?.status) {
   const { name, status } = member;
-  const source = witness()?.status;
   const all = source?.members;
   // A member without a name goes by its id.
   const found = all?.find((one) => one.name === name || one.id === (status?.id ?? (one.name ? null : Number(name.replace('member ', '0x')))));

@@ -1,8 +1,8 @@
-// The table of members: state, role, uptime, alarms, size and load. All members' charts have the same scales.
+// The table of members: state, role, uptime, addresses, alarms, size and load. All members' charts have the same scales.
 
 import { WINDOW_MS, chart } from '/chart.js';
 import { bytes, clock, count, plural, rounded, span, tenths } from '/format.js';
-import { alarmsOf, current, element, fill, lag, leader, listed, listeners, roleOf, stateOf } from '/page.js';
+import { alarmsOf, current, element, fill, lag, leader, listed, listeners, roleOf, stateOf, witness } from '/page.js';
 
 /** The time axis advances as often as a member takes a sample. */
 const STEP_MS = 5000;
@@ -81,6 +81,15 @@ function latencyCell(series, slowest) {
   ];
 }
 
+function addresses(member) {
+  // An older release lists no addresses. The last status of a silent member is better than none.
+  const sources = [witness(), ...current()].map((one) => one?.status);
+  const entry = listed(member, sources.find((status) => status?.members?.[0]?.peer_urls));
+  const kinds = [['client', entry?.client_urls], ['peer', entry?.peer_urls]].filter(([, urls]) => urls?.length > 0);
+  const lines = kinds.flatMap(([kind, urls]) => [element('dt', '', kind), ...urls.map((url) => element('dd', kind, url))]);
+  return element('dl', 'addresses', ...lines);
+}
+
 function heading(member) {
   const { name, status, silentSince } = member;
   const state = stateOf(member);
@@ -97,7 +106,7 @@ function heading(member) {
   if (status) lines.push(remark(`dkv ${status.version ?? '0.1.1 or older'}${status.level ? `, level ${status.level}` : ''}`));
   const region = listed(member)?.region;
   if (region) lines.push(remark(`region ${region}`));
-  return [figure(name), ...lines, element('p', 'alarms', ...alarmsOf(member).map((alarm) => element('span', '', alarm)))];
+  return [figure(name), ...lines, addresses(member), element('p', 'alarms', ...alarmsOf(member).map((alarm) => element('span', '', alarm)))];
 }
 
 function row({ status, silentSince }, series, tops) {
@@ -121,6 +130,14 @@ function roundUp(number) {
   return power * [1, 2, 4, 6, 8, 10].find((factor) => factor * power >= number);
 }
 
+/** The first cell stays, so that an address in it can be selected and copied. */
+function updateRow(old, made) {
+  const figuresOf = ({ cells }) => [...cells].slice(1);
+  old.className = made.className;
+  figuresOf(old).forEach((cell) => cell.remove());
+  old.append(...figuresOf(made));
+}
+
 function drawRows(all, now) {
   const series = all.map(({ status, silentSince }) => {
     // The samples of a silent member move into the past.
@@ -133,7 +150,9 @@ function drawRows(all, now) {
     rate: roundUp(Math.max(10, ...periods.map(({ total }) => total))),
     latency: Math.max(40_000, ...periods.map((period) => period.p99_us ?? 0)),
   };
-  body.replaceChildren(...all.map((member, at) => row(member, series[at], tops)));
+  const rows = all.map((member, at) => row(member, series[at], tops));
+  if (body.rows.length !== rows.length) return body.replaceChildren(...rows);
+  rows.forEach((made, at) => updateRow(body.rows[at], made));
 }
 
 let shown = '';

@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 
 use crate::kit::browser::Browser;
 use crate::kit::connection::Connection;
+use crate::kit::page::await_finding;
 use crate::kit::{Member, Scratch, TIMEOUT, await_cluster, dkv_line, eventually, free_port, succeed};
 
 /// Repeats `look` until its result is good, and returns that result.
@@ -169,7 +170,7 @@ fn a_cut_with_a_conflict_and_a_compaction_heals() {
     assert_eq!(json(&eu, "geo status")["prefixes"][0]["tombstones"], 1);
     if let Some(browser) = Browser::start() {
         browser.open(&format!("http://{}/", eu.address));
-        browser.await_text("link us for g/ is broken");
+        await_finding(&browser, "broken-link", "link us");
         browser.await_text("region eu");
         browser.await_true(
             "document.querySelector('#links:not([hidden]) .bad')?.textContent.startsWith('usg/broken')",

@@ -2,6 +2,8 @@
 //!
 //! `DKV_SCREENSHOT=docs/examples/page.png cargo it page` takes the README's screenshot.
 
+mod findings;
+
 use std::env;
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
@@ -9,6 +11,7 @@ use std::process::Stdio;
 use serde_json::{Value, json};
 
 use crate::kit::browser::Browser;
+use crate::kit::page::{await_finding, await_part, await_tone};
 use crate::kit::programs::{has, program};
 use crate::kit::{
     Dkv, Guard, LAST_BLOCKED_PORT, Up, await_cluster, eventually, free_port, http, initial_cluster,
@@ -80,7 +83,7 @@ fn a_person_sees_a_minority_starve_and_all_become_equal() {
     browser.click(&button("Keep writing"));
     browser.await_true(&format!("{MEMBERS}.every((member) => ({COMMITTED})(member) > 8)"));
     assert_sliding_boxes_cover_nothing(&browser);
-    resize(&browser, 1240, 820);
+    resize(&browser, 1240, 826);
     browser.click(&button("Partition"));
     browser.await_true("document.querySelectorAll('.apart').length === 1");
     // The majority has a leader and keeps committing. The isolated member falls behind, and its writes stay pending.
@@ -91,6 +94,9 @@ fn a_person_sees_a_minority_starve_and_all_become_equal() {
             .every((member) => ({COMMITTED})(member) > ({COMMITTED})(document.querySelector('.apart')) + 8)"
     ));
     browser.click(&button("Keep writing"));
+    // The member that is cut off is unavailable, and the cluster is not.
+    await_finding(&browser, "lost-quorum", "Other members still serve clients");
+    await_part(&browser, "verdict", "^Degraded$");
     browser.take_picture("DKV_SCREENSHOT");
 
     browser.click(&button("Heal"));
@@ -124,11 +130,6 @@ fn a_person_sees_a_minority_starve_and_all_become_equal() {
     await_part(&browser, "certificates", "No TLS");
 }
 
-/// Waits until the text of the element with this id matches a regular expression.
-fn await_part(browser: &Browser, id: &str, pattern: &str) {
-    browser.await_true(&format!("document.getElementById('{id}').textContent.match(/{pattern}/)"));
-}
-
 /// Puts the page's clock ahead.
 fn skip_seconds(browser: &Browser, seconds: u32) {
     browser.run(&format!("const now = Date.now; Date.now = () => now() + {seconds} * 1000"));
@@ -148,13 +149,14 @@ fn the_page_leads_with_the_name_the_members_and_the_first_expiry() {
     await_part(&browser, "name", "^<i>shop eu$");
     await_part(&browser, "uptime", r"\d s");
     await_part(&browser, "certificates", "9 days left.*certificate of a");
-    await_part(&browser, "faults", "^a: the certificate in .*a.crt expires in 9 days$");
+    await_finding(&browser, "expiring-certificate", "member a.*a.crt.* in 9 days");
+    await_tone(&browser, "certificates", "warn");
     await_part(&browser, "verdict", "^Warning$");
 
     // The open page follows the changes of the members. A learner does not count towards the quorum.
     dkv.request(&member, &format!("member add b https://127.0.0.1:{} --learner", free_port()));
     await_part(&browser, "live", "1 of 2 live1 (dead|unreachable).*tolerates no failure");
-    await_part(&browser, "verdict", "^Degraded$");
+    await_finding(&browser, "silent-member", "^Warning");
     dkv.request(&member, "member remove 2");
     await_part(&browser, "live", "1 of 1 live");
 
@@ -162,6 +164,7 @@ fn the_page_leads_with_the_name_the_members_and_the_first_expiry() {
     member.signal("-STOP");
     skip_seconds(&browser, 60);
     await_part(&browser, "verdict", "^Disconnected$");
+    await_finding(&browser, "lost-connection", "everything below is old");
     member.signal("-CONT");
     await_part(&browser, "verdict", "^Warning$");
 }
@@ -245,7 +248,8 @@ fn the_page_shows_sizes_earlier_requests_and_alarms_beside_long_names() {
     let newest = |name: &str| format!("{}?.querySelector('rect.period')?.x.baseVal.value", row(name));
     browser.await_true(&format!("{} < 52 && {} > 90", newest(name_c), newest(name_a)));
     await_cell(&browser, name_c, ".requests .figure", "^–$");
-    await_part(&browser, "verdict", "^Degraded$");
+    await_finding(&browser, "silent-member", "^Degraded.*<i>c");
+    await_finding(&browser, "full-store", "^Unavailable");
     browser.click("//summary[.='Raft logs']");
     browser.await_true(&format!("{MEMBERS}.length === 3"));
     await_cell(&browser, name_c, ".size", "of 64 KiB");
@@ -270,6 +274,7 @@ fn the_page_shows_sizes_earlier_requests_and_alarms_beside_long_names() {
     await_cell(&browser, name_c, "td", "does not report");
 
     drop(b);
+    await_finding(&browser, "lost-quorum", "^Unavailable");
     await_part(&browser, "verdict", "^Unavailable$");
     await_part(&browser, "live", "1 of 3 live.*needs 2 voters");
 }
