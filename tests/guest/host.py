@@ -11,6 +11,7 @@ TOOLS = Path(__file__).resolve().parents[2] / ".tools/guest"
 # The addresses are reserved for documentation, and exist only in the test's network namespace.
 HOST_ADDRESS = "192.0.2.1"
 GUEST_ADDRESS = "192.0.2.2"
+GUEST_NAME = "guest"
 TAP = "guest"
 
 # When the test ends in any way, the kernel ends every process in its PID namespace.
@@ -58,6 +59,10 @@ def create_network() -> None:
         f"link set {TAP} up",
     ):
         subprocess.run(["ip", *command.split()], check=True)
+
+
+def route_to_guest(network: str) -> None:
+    subprocess.run(["ip", "route", "replace", network, "via", GUEST_ADDRESS], check=True)
 
 
 def mount_memory(directory: Path) -> None:

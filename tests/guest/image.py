@@ -6,7 +6,7 @@ import subprocess
 from dataclasses import dataclass
 from pathlib import Path
 
-from .host import TOOLS, program
+from .host import GUEST_NAME, TOOLS, program
 
 SOURCES = Path(__file__).parent
 # The kernel needs these modules to reach the root disk.
@@ -21,11 +21,26 @@ class Image:
 
 
 def build(directory: Path, files: dict[str, Path], root_bytes: int = 1 << 30) -> Image:
-    """Builds an image in an existing directory. `files` maps paths in the guest to their sources."""
+    """Builds an image with BusyBox in an existing directory. `files` maps paths in the guest to their sources."""
+    tree = directory / "root.tree"
+    lay_out_busybox(tree)
+    add_files(tree, files)
+    return pack(directory, tree, root_bytes)
+
+
+def build_with_systemd(directory: Path, files: dict[str, Path], root_bytes: int = 16 << 30) -> Image:
+    """Builds an image of a Debian system, as `build` does."""
+    tree = directory / "root.tree"
+    lay_out_systemd(tree)
+    add_files(tree, files)
+    return pack(directory, tree, root_bytes)
+
+
+def pack(directory: Path, tree: Path, root_bytes: int) -> Image:
     image = Image(directory / "vmlinux", directory / "initrd", directory / "root.img")
+    build_root(image.root, tree, root_bytes)
     decompress_kernel(image.kernel)
     build_initrd(image.initrd)
-    build_root(image.root, files, root_bytes)
     return image
 
 
@@ -59,10 +74,9 @@ def build_initrd(target: Path) -> None:
     shutil.rmtree(tree)
 
 
-def build_root(target: Path, files: dict[str, Path], size_bytes: int) -> None:
-    tree = target.with_suffix(".tree")
+def lay_out_busybox(tree: Path) -> None:
     shutil.copytree(TOOLS / "root", tree, symlinks=True)
-    add_files(tree, files | {"sbin/init": SOURCES / "init"})
+    add_files(tree, {"sbin/init": SOURCES / "init"})
     for name in ("dev", "proc", "sys", "run", "tmp"):
         (tree / name).mkdir(exist_ok=True)
     applets = subprocess.run([tree / "bin/busybox", "--list"], capture_output=True, text=True, check=True)
@@ -70,6 +84,27 @@ def build_root(target: Path, files: dict[str, Path], size_bytes: int) -> None:
         link = tree / "bin" / applet
         if not link.exists():
             link.symlink_to("busybox")
+
+
+def lay_out_systemd(tree: Path) -> None:
+    shutil.copytree(TOOLS / "systemd/root", tree, symlinks=True)
+    units = tree / "etc/systemd/system"
+    # A test starts what else it needs. Without udev, a login on the console would wait for its device.
+    for wanted in units.glob("*.wants"):
+        shutil.rmtree(wanted)
+    for name in ("getty.target", "timers.target"):
+        (units / name).symlink_to("/dev/null")
+    add_files(units, {unit.name: unit for unit in (SOURCES / "units").iterdir()})
+    (units / "multi-user.target.wants").mkdir()
+    (units / "multi-user.target.wants/guest-shell.service").symlink_to("../guest-shell.service")
+    # The installation has copied the host's name and name servers.
+    (tree / "etc/hostname").write_text(f"{GUEST_NAME}\n")
+    (tree / "etc/hosts").write_text(f"127.0.0.1 localhost {GUEST_NAME}\n")
+    (tree / "etc/resolv.conf").write_text("")
+
+
+def build_root(target: Path, tree: Path, size_bytes: int) -> None:
+    """Turns the tree into a disk."""
     # Every boot starts from this file, so a journal would have nothing to repair.
     options = ["-q", "-t", "ext4", "-O", "^has_journal", "-d", str(tree)]
     with target.open("wb") as output:
@@ -83,4 +118,7 @@ def add_files(tree: Path, files: dict[str, Path]) -> None:
     for name, source in files.items():
         target = tree / name.lstrip("/")
         target.parent.mkdir(parents=True, exist_ok=True)
-        shutil.copy(source, target)
+        if source.is_dir():
+            shutil.copytree(source, target, dirs_exist_ok=True)
+        else:
+            shutil.copy(source, target)

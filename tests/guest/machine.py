@@ -11,7 +11,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from .disk import Disk
-from .host import GUEST_ADDRESS, TAP, TOOLS, program
+from .host import GUEST_ADDRESS, HOST_ADDRESS, TAP, TOOLS, program
 from .image import Image
 
 SHELL_PORT = 2000
@@ -22,7 +22,7 @@ DATA_DEVICE = "/dev/vdb"
 
 KERNEL_FLAGS = [
     "console=ttyS0 quiet panic=-1",
-    f"address={GUEST_ADDRESS} port={SHELL_PORT}",
+    f"address={GUEST_ADDRESS} gateway={HOST_ADDRESS} port={SHELL_PORT}",
     # The kernel's checks of its timers fail when the host does not schedule QEMU for a while.
     "no_timer_check tsc=reliable nowatchdog",
     # These only cost time in a guest that runs nothing but tests.
@@ -34,21 +34,23 @@ class GuestError(Exception):
     """A command failed, or something took too long."""
 
 
-def wait_until(goal: str, is_reached: Callable[[], object]) -> None:
-    deadline = time.monotonic() + TIMEOUT_SECONDS
+def wait_until(goal: str, is_reached: Callable[[], object], seconds: int = TIMEOUT_SECONDS, pause: float = 0.04) -> None:
+    deadline = time.monotonic() + seconds
     while not is_reached():
         if time.monotonic() > deadline:
-            raise GuestError(f"timed out after {TIMEOUT_SECONDS} s, waiting until {goal}")
-        time.sleep(0.04)
+            raise GuestError(f"timed out after {seconds} s, waiting until {goal}")
+        time.sleep(pause)
 
 
 class Command:
     """A shell command in the guest. Its output arrives as it is written, so a cut does not lose it."""
 
-    def __init__(self, text: str) -> None:
+    def __init__(self, text: str, address: str = GUEST_ADDRESS, timeout_seconds: int = TIMEOUT_SECONDS) -> None:
         self.text = text
+        self._address = address
+        self._timeout_seconds = timeout_seconds
         self._received = ""
-        self._connection = socket.create_connection((GUEST_ADDRESS, SHELL_PORT), TIMEOUT_SECONDS)
+        self._connection = socket.create_connection((address, SHELL_PORT), timeout_seconds)
         self._connection.settimeout(None)
         self._connection.sendall(f'({text}) </dev/null 2>&1 & echo "<pid $!>"; wait $!; echo "<exit $?>"; exit\n'.encode())
         threading.Thread(target=self._receive, daemon=True).start()
@@ -72,13 +74,20 @@ class Command:
         return self._number("exit")
 
     def wait(self) -> None:
-        wait_until(f"`{self.text}` ends", lambda: self.status is not None)
+        wait_until(f"`{self.text}` ends", lambda: self.status is not None, self._timeout_seconds)
+
+    def succeed(self) -> str:
+        """Returns the output of a command that must succeed."""
+        self.wait()
+        if self.status != 0:
+            raise GuestError(f"`{self.text}` exited with status {self.status}:\n{self.output}")
+        return self.output
 
     def kill(self) -> None:
         """Kills the command's shell, and so the program that it has started with `exec`."""
         wait_until(f"`{self.text}` starts", lambda: self._number("pid"))
         if self.status is None:
-            Command(f"kill -9 {self._number('pid')}").wait()
+            Command(f"kill -9 {self._number('pid')}", self._address).wait()
         self.wait()
 
     def disconnect(self) -> None:
@@ -96,6 +105,10 @@ class Guest:
         self.memory_mib = memory_mib
         # A guest yields to the machine's other work, unless its test has deadlines.
         self.niceness = 10
+        self.timeout_seconds = TIMEOUT_SECONDS
+        # With this, the guest's clock counts its instructions. Its programs see a processor of 1 GHz however slowly
+        # QEMU runs, so their timeouts need no change. The clock then lags behind the host's.
+        self.has_own_clock = False
         # The commands since the last boot.
         self.commands: list[Command] = []
         self._qemu: subprocess.Popen[bytes] | None = None
@@ -119,12 +132,13 @@ class Guest:
                 raise GuestError(f"QEMU has exited:\n{text}")
             return "the guest is up" in text and shell_listens()
 
-        wait_until("the guest is up", is_up)
+        wait_until("the guest is up", is_up, self.timeout_seconds)
 
     def _arguments(self) -> list[str]:
         options = [
             # Without KVM, the guest runs alike on every machine, including those that are virtual themselves.
             ("-accel", "tcg"),
+            *([("-icount", "shift=0")] if self.has_own_clock else []),
             # This processor has instructions for CRC32C and random numbers, and none of the AVX that is slow to emulate.
             ("-cpu", "Westmere,+rdrand"),
             ("-m", str(self.memory_mib)),
@@ -155,17 +169,13 @@ class Guest:
         ]
 
     def start(self, text: str) -> Command:
-        command = Command(text)
+        command = Command(text, timeout_seconds=self.timeout_seconds)
         self.commands.append(command)
         return command
 
     def run(self, text: str) -> str:
         """Returns the output of a command that must succeed."""
-        command = self.start(text)
-        command.wait()
-        if command.status != 0:
-            raise GuestError(f"`{text}` exited with status {command.status}:\n{command.output}")
-        return command.output
+        return self.start(text).succeed()
 
     def cut(self) -> None:
         """Ends the guest without a shutdown. `Disk.lose_cache` must follow before the next boot."""
@@ -179,9 +189,9 @@ class Guest:
             command.disconnect()
 
 
-def shell_listens() -> bool:
+def shell_listens(address: str = GUEST_ADDRESS) -> bool:
     try:
-        socket.create_connection((GUEST_ADDRESS, SHELL_PORT), 1).close()
+        socket.create_connection((address, SHELL_PORT), 1).close()
     except OSError:
         return False
     return True
