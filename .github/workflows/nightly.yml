@@ -70,7 +70,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        step: [tests, nightly-tests, without-tools, coverage, widen, random-walks, simulation-conformance, etcd, auth, generators, patroni, torture, engines, power-cuts, memory, shards, shard-torture, repair-torture, progress-torture, links, region-torture, takeover-torture, kubernetes-on-disk, upgrade, cpu, package, example, large, planted, mutants, reach, mutant-sample, release]
+        step: [tests, nightly-tests, without-tools, coverage, widen, random-walks, simulation-conformance, etcd, auth, generators, patroni, torture, engines, power-cuts, memory, shards, shard-torture, repair-torture, progress-torture, links, region-torture, takeover-torture, kubernetes-on-disk, upgrade, cpu, package, example, large, planted, mutants, reach, mutant-sample, release, systemd, chart, static-pod]
     env:
       DKV_SEED: ${{ needs.seed.outputs.seed }}
     steps:
