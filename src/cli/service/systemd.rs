@@ -111,8 +111,7 @@ impl Reporter {
                 never = self.extend_deadline() => never,
             }
             let replicas = self.loaded().await;
-            self.mark_once_serving(&replicas).await;
-            self.socket.set_status("serving");
+            tokio::join!(self.mark_once_serving(&replicas), self.show_findings(&replicas));
         };
         tokio::join!(report, self.feed_watchdog());
     }
@@ -191,6 +190,19 @@ impl Reporter {
             };
             if has_work && Usage::now().shows_work_since(earlier) {
                 self.socket.send(&format!("EXTEND_TIMEOUT_USEC={}", EXTENSION.as_micros()));
+            }
+        }
+    }
+
+    /// Keeps the member's verdict in the status line.
+    async fn show_findings(&self, replicas: &Replicas) {
+        let mut verdict = replicas.verdict.clone();
+        loop {
+            // The message may block, so it must not hold the verdict's lock.
+            let summary = verdict.borrow_and_update().summary();
+            self.socket.set_status(summary);
+            if verdict.changed().await.is_err() {
+                return;
             }
         }
     }

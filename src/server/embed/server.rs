@@ -72,6 +72,7 @@ pub(crate) struct Replicas {
     pub(crate) shards: Option<Arc<Shards>>,
     /// The peer addresses in the settings, by name.
     pub(crate) addresses: BTreeMap<String, String>,
+    pub(crate) verdict: watch::Receiver<Verdict>,
 }
 
 impl Server<Raft> {
@@ -172,6 +173,7 @@ impl<R: Rules> Server<R> {
             first: self.first_group.client.clone(),
             shards: self.shards.clone(),
             addresses: self.plan.settings.addresses.clone(),
+            verdict: self.verdict(),
         }
     }
 

@@ -124,6 +124,22 @@ fn a_restart_succeeds_only_when_the_member_serves_again() {
 }
 
 #[test]
+fn the_status_line_follows_the_findings() {
+    let units = ["a", "b"].map(|name| Unit::new("status", name));
+    let flags = initial_cluster(&units);
+    let [a, b] = &units;
+    let first = a.start(&flags);
+    let second = b.start(&flags);
+    await_cluster([&first, &second]);
+    a.await_message("STATUS=healthy");
+
+    second.signal("-STOP");
+    a.await_message("lost quorum");
+    second.signal("-CONT");
+    a.await_message("STATUS=healthy");
+}
+
+#[test]
 fn a_removed_member_says_so_and_exits_with_a_status_that_the_unit_does_not_restart() {
     let units = ["a", "b"].map(|name| Unit::new("removed", name));
     let flags = initial_cluster(&units);
