@@ -192,6 +192,8 @@ pub struct Memory {
     pub is_short: bool,
     /// How many calls it has refused for that. A shortage may begin and end between two observations.
     pub refused_calls: u64,
+    /// How many watchers it has refused at their limit. That ends no call, so it causes no symptom.
+    pub refused_watchers: u64,
     /// The limit on leases, if it is reached.
     pub reached_leases_max: Option<u64>,
 }

@@ -157,6 +157,14 @@ fn check_memory(observations: &Observations, trends: &Trends, own: &Subject, fin
             MEMORY_REMEDY,
         );
     }
+    if let Some(count) = trends.recent(&Event::RefusedWatcher) {
+        let reason = format!("the member has rejected {count} new watchers: their limit is reached");
+        find(
+            Severity::Degraded,
+            reason,
+            "Look for a client that leaks watchers with `dkv top`. Or give the member more memory",
+        );
+    }
     if let Some(limit) = memory.reached_leases_max {
         let reason = format!("the member rejects new leases: their limit of {limit} is reached");
         let remedy =

@@ -21,6 +21,7 @@ const APPLY_LAG_ENTRIES_MAX: u64 = 5000;
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Event {
     RefusedForMemory,
+    RefusedWatcher,
     RejectedConnection,
     ClosedConnection,
     DroppedAuditLine,
@@ -33,7 +34,7 @@ impl Event {
     fn units(&self) -> u32 {
         match self {
             // These make the verdict worse than a warning, so they end as soon as a symptom would.
-            Event::RefusedForMemory | Event::RejectedConnection => QUIET_UNITS,
+            Event::RefusedForMemory | Event::RefusedWatcher | Event::RejectedConnection => QUIET_UNITS,
             _ => REFUSAL_UNITS,
         }
     }
@@ -90,6 +91,7 @@ impl Trends {
     fn add_counts(&mut self, observations: &Observations) {
         let mut totals = BTreeMap::from([
             (Event::RefusedForMemory, observations.memory.refused_calls),
+            (Event::RefusedWatcher, observations.memory.refused_watchers),
             (Event::RejectedConnection, observations.rejected_connections),
             (Event::ClosedConnection, observations.closed_connections),
             (Event::DroppedAuditLine, observations.dropped_audit_lines),

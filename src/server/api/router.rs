@@ -34,6 +34,7 @@ use super::locks::LockService;
 use super::maintenance::{MaintenanceService, downgrade};
 use super::member::caller::Context;
 use super::member::{Member, leadership};
+use super::observe::{Access, Outcomes, count_wait};
 use super::options::Options;
 use super::source::Source;
 use super::takeover::TakeoverService;
@@ -124,9 +125,17 @@ impl Router {
 
     pub(crate) async fn call(&self, request: Request<RequestBody>) -> Response<Body> {
         let remote = &request.body().share.remote;
-        let caller = self.auth.identify(request.uri().path(), request.headers(), remote).await;
-        let context = Context::new(Arc::clone(&self.member), caller, request.uri().path());
+        let path = request.uri().path();
+        let caller =
+            count_wait(|| self.outcomes(path), pin!(self.auth.identify(path, request.headers(), remote)))
+                .await;
+        let context = Context::new(Arc::clone(&self.member), caller, path);
         context.scope(pin!(self.route(request))).await
+    }
+
+    /// Where a call counts for the verdict, before its request is read.
+    fn outcomes(&self, method: &str) -> Option<&Outcomes> {
+        Some(self.intake.calls.outcomes(Access::of(method)?, None))
     }
 
     async fn guard(&self, method: &str, headers: &HeaderMap) -> Result<(), Status> {
@@ -152,7 +161,9 @@ impl Router {
 
     async fn route(&self, request: Request<RequestBody>) -> Response<Body> {
         let uri = request.uri().clone();
-        if let Err(error) = self.guard(uri.path(), request.headers()).await {
+        let guarded =
+            count_wait(|| self.outcomes(uri.path()), pin!(self.guard(uri.path(), request.headers()))).await;
+        if let Err(error) = guarded {
             return Box::pin(self.intake.refuse(request, error)).await;
         }
         let Router { intake, kv, .. } = self;

@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 use tonic::Code;
 
 use super::client_version::ClientVersion;
-use crate::server::api::observe::{Access, Closures, Observers, Outcomes};
+use crate::server::api::observe::{Access, Closures, Observers, Outcomes, Subject};
 use crate::server::node::metrics::{Counter, Histogram};
 use crate::server::proto::method;
 
@@ -168,6 +168,17 @@ impl Calls {
             start: SystemTime::now(),
             observers,
         }
+    }
+
+    /// Where a call counts. `subject` is known once its request has been read.
+    pub(crate) fn outcomes(&self, access: Access, subject: Option<&Subject>) -> &Outcomes {
+        let writes = match access {
+            Access::Read => false,
+            Access::Write => true,
+            // Most transactions write.
+            Access::Either => subject.is_none_or(|subject| subject.writes),
+        };
+        if writes { &self.writes } else { &self.reads }
     }
 
     pub(crate) fn is_listed(path: &str) -> bool {

@@ -11,7 +11,7 @@ use super::counters::{Calls, Method};
 use crate::core::machine::{Mode, RateLimit};
 use crate::server::api::member::rates::Meter;
 use crate::server::api::observe::{
-    Access, Described, Ending, Origin, Outcomes, Request, Subject, Waiting, is_members_fault,
+    Described, Ending, Origin, Outcomes, Request, Subject, Waiting, is_members_fault,
 };
 
 static NO_SUBJECT: Subject = Subject::NONE;
@@ -127,9 +127,9 @@ impl Trace {
         if ending.code == Code::Ok {
             outcomes.succeeded.add(1);
         } else if !self.is_up_to_client.load(Ordering::Relaxed)
-            && is_members_fault(ending, self.subject.get().is_some())
+            && is_members_fault(ending, self.is_unary && self.subject.get().is_some())
         {
-            outcomes.fail(ending);
+            outcomes.fail(ending.error);
         }
     }
 
@@ -144,13 +144,7 @@ impl Trace {
     }
 
     fn outcomes(&self) -> Option<&Outcomes> {
-        let writes = match self.method.access? {
-            Access::Read => false,
-            Access::Write => true,
-            // Most transactions write, and one that was refused unread does not say.
-            Access::Either => self.subject.get().is_none_or(|subject| subject.writes),
-        };
-        Some(if writes { &self.calls.writes } else { &self.calls.reads })
+        Some(self.calls.outcomes(self.method.access?, self.subject.get()))
     }
 
     pub(super) fn request(&self) -> Request<'_> {

@@ -33,7 +33,7 @@ pub(crate) use self::closures::{Closure, Closures};
 pub(crate) use self::collector::Collector;
 #[cfg(not(feature = "traces"))]
 pub(crate) use self::no_spans::{Span, Spans};
-pub(crate) use self::outcomes::{Access, Outcomes, Waiting, is_members_fault};
+pub(crate) use self::outcomes::{Access, Outcomes, Waiting, count_wait, is_members_fault};
 pub(crate) use self::request::{Ending, Origin, Request};
 #[cfg(feature = "traces")]
 pub(crate) use self::spans::{Span, Spans};

@@ -348,6 +348,7 @@ impl Worker {
                 let Some(stream) = self.streams.get_mut(&id) else { return Ok(()) };
                 match request {
                     Request::Create(..) if lacks_place => {
+                        self.member.client.metrics().activity.refused_watchers.add(1);
                         self.watchers.reject(id, Rejection::TooMany, view, &mut self.unencoded)
                     }
                     Request::Create(create, latest) => {

@@ -146,6 +146,7 @@ impl Client {
             used_bytes: latest.used_bytes,
             is_tight: latest.pressure >= Pressure::Tight,
             is_short: latest.pressure == Pressure::Short,
+            refused_watchers: self.metrics().activity.refused_watchers.get(),
             reached_leases_max: self.reached_leases_max(),
             ..Memory::default()
         }

@@ -243,7 +243,7 @@ fn a_member_without_the_target_of_the_others_is_reported() {
     let first = Node::start(scratch.path(), "data", "--backup-to backups", &[]);
     let (second, id) = add_member(&first, "b", "--backup-interval 1h");
     second.logs(&["WARN", "this member takes no backups"]);
-    assert!(first.dkv("status --cluster").contains(&format!("member b ({id}) has no --backup-to")));
+    assert!(first.dkv("status --cluster").contains(&format!("member b ({id}): no backup target")));
     move_leader(&id, &[first.port, second.port]);
     eventually("a leader without a target", || {
         let findings = run(dkv(scratch.path()).arg("doctor").arg(format!("127.0.0.1:{}", first.port)));

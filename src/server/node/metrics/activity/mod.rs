@@ -20,6 +20,7 @@ pub(crate) struct Activity {
     pub(crate) slow_applies: Counter,
     pub(crate) slow_reads: Counter,
     pub(crate) failed_reads: Counter,
+    pub(crate) refused_watchers: Counter,
     pub(crate) late_heartbeats: Counter,
     pub(crate) log_bytes: Counter,
     /// The entries that came from the archives of leaders.
@@ -48,6 +49,7 @@ impl Default for Activity {
             slow_applies: Counter::default(),
             slow_reads: Counter::default(),
             failed_reads: Counter::default(),
+            refused_watchers: Counter::default(),
             late_heartbeats: Counter::default(),
             log_bytes: Counter::default(),
             fetched_entries: Counter::default(),
