@@ -6,6 +6,7 @@ use serde::Serialize;
 
 use crate::cli::output::member_table::label;
 use crate::server::node::EngineKind;
+use crate::server::node::quota::UNLIMITED_BYTES;
 use crate::server::proto::dkv::Problems;
 use crate::server::proto::{Member, StatusResponse};
 
@@ -36,7 +37,7 @@ impl MemberEngine {
         let id = status.header.as_ref().map_or(0, |header| header.member_id);
         let memory = EngineKind::Memory.to_string();
         let engine = problems.engine.clone().unwrap_or_else(|| memory.clone());
-        let has_quota = (1..i64::MAX).contains(&status.db_size_quota);
+        let quota_bytes = problems.own_quota_bytes.unwrap_or(status.db_size_quota.unsigned_abs());
         MemberEngine {
             id: format!("{id:x}"),
             label: label(members, id),
@@ -45,7 +46,7 @@ impl MemberEngine {
                 .filter(|_| engine == memory)
                 .unwrap_or(status.db_size_in_use.unsigned_abs()),
             disk_bytes: (engine != memory).then_some(status.db_size.unsigned_abs()),
-            quota_bytes: has_quota.then_some(status.db_size_quota.unsigned_abs()),
+            quota_bytes: Some(quota_bytes).filter(|bytes| (1..UNLIMITED_BYTES).contains(bytes)),
             smallest_quota_bytes: problems.smallest_quota_bytes,
             memory_limit_bytes: problems.memory_limit_bytes,
             memory_plan: problems.memory_plan.clone(),
@@ -81,9 +82,8 @@ impl fmt::Display for MemberEngine {
             write!(f, ", {:.1} MiB on disk", mebibytes(bytes))?;
         }
         match self.quota_bytes {
-            // The status has the quota that binds, and not the member's own.
-            Some(bytes) if Some(bytes) == self.smallest_quota_bytes => write!(f, ", a larger quota or none")?,
             Some(bytes) => write!(f, ", quota {:.1} MiB", mebibytes(bytes))?,
+            None if self.smallest_quota_bytes.is_some() => write!(f, ", no quota of its own")?,
             None => write!(f, ", no quota")?,
         }
         match self.smallest_quota_bytes {

@@ -108,8 +108,10 @@ pub struct Peer {
     pub region: Option<String>,
     /// Its peer URLs.
     pub urls: Vec<String>,
-    /// The quota that it advertises, if it has one.
+    /// Its quota, if it has one and has joined.
     pub quota_bytes: Option<u64>,
+    /// Its quota, if it is new and that quota cannot hold the store.
+    pub insufficient_quota_bytes: Option<u64>,
     /// Gossip has declared it dead, or it does not answer the observer, which leads.
     pub is_silent: bool,
     /// Why the observer cannot connect to it.

@@ -20,6 +20,8 @@ const FALLEN_LIMIT_REMEDY: &str = "The memory limit of a member has fallen, and 
     limit again. Or run `dkv compact REVISION`, and delete keys if that is not enough. If the lower limit is to stay, set \
     --quota-backend-bytes to a third of it, and the history will give way";
 
+const SMALL_QUOTA_REMEDY: &str = "Restart the member with the --engine, the memory and the --quota-backend-bytes of the others, or remove it";
+
 const MEMORY_REMEDY: &str = "Raise the memory limit, or move other processes out of the member's container. With the memory \
     engine, you can also delete keys and compact the history";
 
@@ -110,8 +112,17 @@ fn quota_remedy(store: Store) -> String {
     )
 }
 
-/// Finds the peers whose quota makes the observer's own one useless.
+/// Finds the members whose quota cannot hold the store, or makes the observer's own one useless.
 fn check_small_quotas(observations: &Observations, findings: &mut Vec<Finding>) {
+    for (id, peer) in &observations.members {
+        let Some(bytes) = peer.insufficient_quota_bytes else { continue };
+        let reason = format!(
+            "the new member's quota of {} MiB cannot hold the store, so it is neither promoted nor used as a spare",
+            bytes.div_ceil(1 << 20)
+        );
+        let finding = Finding::new(Problem::SmallQuota, Subject::Member(*id), reason, SMALL_QUOTA_REMEDY);
+        findings.push(finding.with_severity(Severity::Degraded));
+    }
     // The members of a sharded cluster hold different groups, so their quotas may differ.
     if observations.shards.is_some() {
         return;
@@ -129,8 +140,7 @@ fn check_small_quotas(observations: &Observations, findings: &mut Vec<Finding>) 
             bytes.div_ceil(1 << 20),
             observations.label(observations.own)
         );
-        let remedy = "Restart the member with the --engine, the memory and the --quota-backend-bytes of the others, or remove it";
-        findings.push(Finding::new(Problem::SmallQuota, Subject::Member(*id), reason, remedy));
+        findings.push(Finding::new(Problem::SmallQuota, Subject::Member(*id), reason, SMALL_QUOTA_REMEDY));
     }
 }
 

@@ -85,6 +85,7 @@ pub(crate) fn problems(member: &Member, backend: &Backend) -> Problems {
         oldest_revision: meta.map(|meta| meta.oldest_revision().0),
         release: Some(env!("CARGO_PKG_VERSION").to_owned()),
         verdict: None,
+        own_quota_bytes: Some(client.quota_bytes()),
     }
 }
 

@@ -7,9 +7,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use super::Client;
-use crate::core::host::metadata::{
-    Capacity, Listed, Roster, advertised_capacity, advertised_level, is_newcomer,
-};
+use crate::core::host::metadata::{Listed, Roster, advertised_level, is_newcomer};
 use crate::core::host::{Input, MembershipError, Reply, Request};
 use crate::core::machine::Level;
 use crate::core::raft::NodeId;
@@ -129,12 +127,6 @@ impl Client {
     /// The region that a member has announced.
     pub(crate) fn region(&self, id: NodeId) -> Option<String> {
         self.published.roster.latest().value.region(id)
-    }
-
-    /// The size at which a member would refuse puts, as it has advertised.
-    pub(crate) fn advertised_quota_bytes(&self, id: NodeId) -> Option<u64> {
-        let roster = self.published.roster.latest().value;
-        advertised_capacity(roster.members.get(id)?).map(Capacity::put_bytes)
     }
 
     /// The peers that this member refused at their last attempt, or at whose address it found another cluster.

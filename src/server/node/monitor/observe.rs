@@ -12,15 +12,12 @@ use crate::core::machine::{Mode, QuotaState};
 use crate::core::raft::NodeId;
 use crate::server::node::client::Client;
 use crate::server::node::metrics::slowness::Part;
-use crate::server::node::quota::{Pressure, QuotaUsage};
+use crate::server::node::quota::{Pressure, QuotaUsage, UNLIMITED_BYTES};
 use crate::server::node::{Liveness, PeerRefusal};
 use crate::server::tls::expiry;
 
-/// A member without a quota has a limit of about 2⁶³ bytes.
-const QUOTA_BYTES_MAX: u64 = 1 << 62;
-
 fn real_quota(bytes: u64) -> Option<u64> {
-    (bytes < QUOTA_BYTES_MAX).then_some(bytes)
+    (bytes < UNLIMITED_BYTES).then_some(bytes)
 }
 
 impl Client {
@@ -93,6 +90,8 @@ impl Client {
         let liveness = self.liveness();
         let refusals = self.refusals();
         let traffic = self.metrics().traffic();
+        let quotas = self.binding_quotas();
+        let too_small = self.too_small_members();
         let mut members = BTreeMap::new();
         for member in self.members() {
             let id = member.id;
@@ -110,7 +109,8 @@ impl Client {
                 is_spare: self.is_spare(id),
                 region: self.region(id),
                 urls: member.note.peer_urls,
-                quota_bytes: self.advertised_quota_bytes(id).and_then(real_quota),
+                quota_bytes: quotas.get(&id).copied().and_then(real_quota),
+                insufficient_quota_bytes: too_small.get(&id).copied(),
                 is_silent: id != own && (is_dead || is_unheard),
                 connection_failure: self.metrics().connection_to(id).failure,
                 refusal,

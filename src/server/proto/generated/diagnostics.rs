@@ -154,6 +154,8 @@ pub struct Problems {
     pub reached_leases_max: ::core::option::Option<u64>,
     #[prost(message, optional, tag = "45")]
     pub verdict: ::core::option::Option<Verdict>,
+    #[prost(uint64, optional, tag = "46")]
+    pub own_quota_bytes: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Verdict {
