@@ -4,6 +4,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use super::finding::counted;
 use super::trends::Event;
 use super::{
     BrokenLink, Certificate, Finding, Observations, PrefixQuota, Problem, Severity, Subject, Trends,
@@ -37,12 +38,13 @@ pub(super) fn check(observations: &Observations, trends: &Trends, findings: &mut
         );
     }
     for BrokenLink { name, prefix, problem } in &observations.broken_links {
-        let reason = format!("no changes of {prefix:?} arrive: {problem}");
         let remedy = format!(
             "Remove the cause, and the link resumes by itself. If the other cluster is gone for good, run \
              `dkv geo unlink {name}`, because tombstones are kept for it"
         );
-        findings.push(Finding::new(Problem::BrokenLink, Subject::Link(name.clone()), reason, remedy));
+        let finding =
+            Finding::new(Problem::BrokenLink, Subject::Link(name.clone()), "no changes arrive", remedy);
+        findings.push(finding.with_detail(format!("{problem} (prefix {prefix:?})")));
     }
     for certificate in &observations.certificates {
         findings.extend(check_certificate(certificate, own.clone()));
@@ -114,7 +116,7 @@ fn check_quota(quota: &PrefixQuota, phase: Phase, trends: &Trends) -> Option<Fin
     // While etcd takes the writes, a quota only counts.
     let is_enforced = quota.is_enforced && !phase.is_mirror();
     if let Some(count) = trends.recent(&Event::OverQuota(quota.prefix.clone())).filter(|_| is_enforced) {
-        let reason = format!("the quota has refused {count} writes: the prefix has {usage}");
+        let reason = format!("the quota has refused {}: the prefix has {usage}", counted(count, "write"));
         return Some(Finding::new(Problem::RefusingQuota, subject, reason, remedy));
     }
     is_near
@@ -123,7 +125,7 @@ fn check_quota(quota: &PrefixQuota, phase: Phase, trends: &Trends) -> Option<Fin
 
 fn check_rate_limit(client: &str, trends: &Trends) -> Option<Finding> {
     let count = trends.recent(&Event::OverRate(client.into()))?;
-    let reason = format!("the limit has refused or delayed {count} calls");
+    let reason = format!("the limit has refused or delayed {}", counted(count, "call"));
     let remedy = "Find the client with `dkv top`, and slow it down. Or raise the limit with `dkv limit set`";
     Some(Finding::new(Problem::RefusingRateLimit, Subject::RateLimit(client.into()), reason, remedy))
 }

@@ -289,6 +289,11 @@ impl Finding {
     }
 }
 
+/// A count with its noun, as in `1 write` and `2 writes`.
+pub(super) fn counted(count: u64, noun: &str) -> String {
+    if count == 1 { format!("1 {noun}") } else { format!("{count} {noun}s") }
+}
+
 fn bounded(mut text: String) -> String {
     if let Some((end, _)) = text.char_indices().nth(TEXT_CHARACTERS_MAX) {
         text.truncate(end);

@@ -36,7 +36,7 @@ pub(super) fn check(observations: &Observations, trends: &Trends, findings: &mut
     for (id, peer) in &observations.members {
         findings.extend(check_refusal(*id, peer));
         // A member without a leader cannot tell who is cut off from whom. Its finding names the silent voters.
-        if !observations.log.lacks_leader {
+        if lost_quorum.is_none() {
             findings.extend(check_silence(*id, peer));
         }
     }

@@ -4,6 +4,7 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
+use super::finding::counted;
 use super::trends::Event;
 use super::{Finding, Observations, Problem, Replica, Severity, Store, Subject, Trends};
 
@@ -168,7 +169,10 @@ fn check_memory(observations: &Observations, trends: &Trends, own: &Subject, fin
         );
     }
     if let Some(count) = trends.recent(&Event::RefusedWatcher) {
-        let reason = format!("the member has rejected {count} new watchers: their limit is reached");
+        let reason = format!(
+            "the member has rejected {}: the limit on watchers is reached",
+            counted(count, "new watcher")
+        );
         find(
             Severity::Degraded,
             reason,
@@ -186,21 +190,24 @@ fn check_memory(observations: &Observations, trends: &Trends, own: &Subject, fin
 /// Finds what the member has dropped at a limit. A client that is turned away makes no call, so it causes no symptom.
 fn check_losses(trends: &Trends, own: &Subject, findings: &mut Vec<Finding>) {
     if let Some(count) = trends.recent(&Event::RejectedConnection) {
-        let reason =
-            format!("the member has turned away {count} new client connections, because it has too many");
+        let reason = format!(
+            "the member has turned away {}, because it has too many",
+            counted(count, "new client connection")
+        );
         let remedy = "Look for a client that leaks connections: the member's log names the clients and the limit. Or raise \
             its open-file limit and its memory";
         findings.push(Finding::new(Problem::ClosedConnections, own.clone(), reason, remedy));
     } else if let Some(count) = trends.recent(&Event::ClosedConnection) {
         let reason = format!(
-            "the member has closed {count} client connections for their memory, or at a limit of HTTP/2"
+            "the member has closed {} to free memory, or at a limit of HTTP/2",
+            counted(count, "client connection")
         );
         let remedy = "The member's log names the clients. Look for one that does not read, or give the member more memory";
         let finding = Finding::new(Problem::ClosedConnections, own.clone(), reason, remedy);
         findings.push(finding.with_severity(Severity::Warning));
     }
     if let Some(count) = trends.recent(&Event::DroppedAuditLine) {
-        let reason = format!("the audit log has dropped {count} lines");
+        let reason = format!("the audit log has dropped {}", counted(count, "line"));
         let remedy = "Check the free space and the speed of the disk with the file of --audit-log";
         findings.push(Finding::new(Problem::LostAuditLines, own.clone(), reason, remedy));
     }

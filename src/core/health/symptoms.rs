@@ -3,6 +3,7 @@
 use alloc::format;
 use alloc::vec::Vec;
 
+use super::finding::counted;
 use super::trends::{CallTrend, Trouble};
 use super::{Calls, Finding, LASTING_UNITS, Log, Observations, Problem, Severity, Subject, Trends};
 
@@ -41,7 +42,8 @@ fn check_calls(
     let Trouble { age, succeeded, failed, longest_wait, units_without_success } = trends.trouble(trend)?;
     let is_stopped = units_without_success >= LASTING_UNITS;
     let finding = if failed > 0 {
-        let reason = format!("{failed} of the last {} {noun}s failed", failed + succeeded);
+        let reason =
+            format!("{} failed in the last seconds, and {succeeded} succeeded", counted(failed, noun));
         let severity =
             if is_stopped || failed > succeeded { Severity::Unavailable } else { Severity::Degraded };
         let finding = Finding::new(problem, own.clone(), reason, CALLS_REMEDY).with_severity(severity);
