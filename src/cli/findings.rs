@@ -3,7 +3,6 @@
 //! A member of release 0.1.3 or earlier reports only its problems. The command runs the same
 //! [function](crate::core::health::diagnose) on those.
 
-use std::cmp::Reverse;
 use std::fmt;
 use std::time::{Duration, SystemTime};
 
@@ -66,6 +65,10 @@ impl Finding {
     /// Whether the cluster works as it is set up.
     pub(crate) fn is_harmless(&self) -> bool {
         self.severity() <= Severity::Warning
+    }
+
+    pub(crate) fn is_symptom(&self) -> bool {
+        Problem::SYMPTOMS.into_iter().any(|problem| self.is(problem))
     }
 
     pub(crate) fn is_same(&self, other: &Finding) -> bool {
@@ -189,7 +192,7 @@ fn observe_older(own: u64, status: &StatusResponse, problems: &Problems, members
     observations
 }
 
-/// Joins the findings of several members, the most severe first. What several of them have found appears once.
+/// Joins the findings of several members, and sorts them. What several of them have found appears once.
 pub(crate) fn merge(of_members: impl IntoIterator<Item = Vec<Finding>>) -> Vec<Finding> {
     let mut merged = Vec::<Finding>::new();
     for findings in of_members {
@@ -206,8 +209,26 @@ pub(crate) fn merge(of_members: impl IntoIterator<Item = Vec<Finding>>) -> Vec<F
             }
         }
     }
-    merged.sort_by_key(|finding| Reverse(finding.severity()));
+    merged.sort_by_key(|finding| health::rank(finding.severity(), finding.is_symptom()));
     merged
+}
+
+/// Joins the findings that differ only in their subject, for a person to read. All members often have the same trouble.
+pub(crate) fn condense(findings: &[Finding]) -> Vec<Finding> {
+    let wording = |it: &Finding| {
+        [&it.body.name, &it.body.severity, &it.body.reason, &it.body.remedy].map(String::clone)
+    };
+    let mut condensed = Vec::<Finding>::new();
+    for finding in findings {
+        match condensed.iter_mut().find(|known| wording(known) == wording(finding)) {
+            Some(known) => {
+                known.body.subject += &format!(", {}", finding.body.subject);
+                known.date_from(finding);
+            }
+            None => condensed.push(finding.clone()),
+        }
+    }
+    condensed
 }
 
 /// The highest severity of these findings.

@@ -2,6 +2,7 @@
 
 use alloc::format;
 use alloc::string::String;
+use core::cmp::Reverse;
 use core::fmt;
 use core::time::Duration;
 
@@ -163,7 +164,7 @@ problems! {
     /// Reads fail or wait through no fault of their clients.
     FailingReads "failing-reads" Degraded,
     /// Entries are not committed or not applied, although there is a leader.
-    StuckLog "stuck-log" Degraded,
+    StuckLog "stuck-log" Unavailable,
 
     /// A crash interrupted the last write.
     TornTail "torn-tail" Notice,
@@ -199,6 +200,17 @@ problems! {
     Etcd "not-dkv" Warning,
     /// The server is etcd, and has an alarm or no leader.
     FailingEtcd "not-dkv" Degraded,
+}
+
+impl Problem {
+    /// The kinds that need no known cause.
+    pub const SYMPTOMS: [Problem; 3] = [Problem::FailingWrites, Problem::FailingReads, Problem::StuckLog];
+}
+
+/// The key by which findings are listed. An operator acts on a cause, so the causes of a failure precede its symptoms.
+#[must_use]
+pub fn rank(severity: Severity, is_symptom: bool) -> impl Ord {
+    (severity <= Severity::Warning, is_symptom, Reverse(severity))
 }
 
 impl fmt::Display for Problem {

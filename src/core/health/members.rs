@@ -25,11 +25,14 @@ pub const OTHER_CLUSTER_CAUSES: &str = "a member of another cluster is there. Ne
 const REPLACE_STALE: &str = "If the member's latest data directory exists, start it with that. Otherwise start it with \
     --replace and an empty data directory";
 
-const START_MEMBER: &str = "Start the member, or check that its peers can reach its peer address. If its data is lost, \
-    start it with --replace and an empty data directory";
+const START_MEMBER: &str = "Start the member. If it runs, check whether it is paused or overloaded, and that its peers can \
+    reach its peer address. If its data is lost, start it with --replace and an empty data directory";
 
-const LINK_REMEDY: &str = "Check the bandwidth between the two members, and whether one lacks processor time. Large \
-    writes wait or are refused while the link is full. If no write gets through at all, check the MTU of both machines";
+const SLOW_LINK_REMEDY: &str = "Check the bandwidth between the two members, and whether one lacks processor time. Large \
+    writes wait or are refused while the link is full";
+
+const BLOCKED_LINK_REMEDY: &str =
+    "Large packets are being lost. Check the MTU of both machines, and of the network between them";
 
 pub(super) fn check(observations: &Observations, trends: &Trends, findings: &mut Vec<Finding>) {
     let lost_quorum = check_leader(observations, trends);
@@ -129,24 +132,21 @@ fn check_silence(id: NodeId, peer: &Peer) -> Option<Finding> {
 }
 
 fn check_links(observations: &Observations, findings: &mut Vec<Finding>) {
+    let own = || Subject::Member(observations.own);
     for (id, peer) in &observations.members {
-        let member = || observations.label(*id);
-        let (reason, severity) = if peer.is_blocked {
-            (
-                format!("heartbeats pass, but no entries or writes get through to member {}", member()),
-                Severity::Degraded,
-            )
+        if peer.is_blocked {
+            let member = observations.label(*id);
+            let reason = format!("heartbeats pass, but no entries or writes get through to member {member}");
+            let finding = Finding::new(Problem::SlowLink, own(), reason, BLOCKED_LINK_REMEDY);
+            findings.push(finding.with_severity(Severity::Degraded));
         } else if let Some(time) = peer.slow_link {
-            let millis = time.as_millis();
-            (
-                format!("heartbeats or entries take {millis} ms on the link with member {}", member()),
-                Severity::Warning,
-            )
-        } else {
-            continue;
-        };
-        let own = Subject::Member(observations.own);
-        findings.push(Finding::new(Problem::SlowLink, own, reason, LINK_REMEDY).with_severity(severity));
+            let member = observations.label(*id);
+            let reason = format!(
+                "heartbeats or entries take {} ms on the link with member {member}",
+                time.as_millis()
+            );
+            findings.push(Finding::new(Problem::SlowLink, own(), reason, SLOW_LINK_REMEDY));
+        }
     }
 }
 

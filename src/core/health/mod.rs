@@ -34,7 +34,7 @@ use core::cmp::Reverse;
 use core::time::Duration;
 
 pub use self::features::{RENEW, check_certificate};
-pub use self::finding::{Finding, Problem, Severity, Subject};
+pub use self::finding::{Finding, Problem, Severity, Subject, rank};
 pub use self::members::{CHOOSE_CLUSTER, OTHER_CLUSTER_CAUSES, REPLACE_CORRUPT};
 pub use self::observations::*;
 pub use self::trends::Trends;
@@ -61,7 +61,7 @@ pub fn unit(election: Duration) -> Duration {
     election.max(Duration::from_secs(1))
 }
 
-/// The findings of a member, the most severe first. Among equals, the causes precede the symptoms.
+/// The findings of a member, the most severe first.
 #[must_use]
 pub fn diagnose(observations: &Observations, trends: &Trends) -> Vec<Finding> {
     let mut findings = Vec::new();
@@ -73,7 +73,7 @@ pub fn diagnose(observations: &Observations, trends: &Trends) -> Vec<Finding> {
     findings
 }
 
-/// The findings of a member at one moment, the most severe first.
+/// The findings of a member at one moment, in the order of their [`rank`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Verdict {
     /// Each has its [`age`](Finding::age).
@@ -84,7 +84,7 @@ impl Verdict {
     /// The highest severity. A healthy member has at most notices.
     #[must_use]
     pub fn severity(&self) -> Severity {
-        self.findings.first().map_or(Severity::Notice, |finding| finding.severity)
+        self.findings.iter().map(|finding| finding.severity).max().unwrap_or(Severity::Notice)
     }
 }
 
@@ -119,6 +119,7 @@ impl Monitor {
         self.starts = starts;
 
         findings.truncate(FINDINGS_MAX);
+        findings.sort_by_key(|finding| rank(finding.severity, Problem::SYMPTOMS.contains(&finding.problem)));
         Verdict { findings }
     }
 }

@@ -90,6 +90,6 @@ impl fmt::Display for ClusterVerdict {
             write!(f, " {}", escape::line(caveat))?;
         }
         writeln!(f)?;
-        self.findings.iter().try_for_each(|finding| write!(f, "\n{finding}"))
+        findings::condense(&self.findings).iter().try_for_each(|finding| write!(f, "\n{finding}"))
     }
 }

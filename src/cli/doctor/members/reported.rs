@@ -18,12 +18,9 @@ pub(super) fn collect(answers: &Answers) -> Vec<Finding> {
 pub(super) fn may_be_past(finding: &Finding, answers: &Answers) -> bool {
     let has_answered = |id| answers.values().flatten().any(|answer| answer.member() == id);
     let is_back = finding.is(Problem::SilentMember) && finding.body.member_id.is_some_and(has_answered);
-    let lingering =
-        [Problem::FailingWrites, Problem::FailingReads, Problem::StuckLog, Problem::ClosedConnections];
+    let lingers = finding.is_symptom() || finding.is(Problem::ClosedConnections);
     let is_of_group = finding.is(Problem::LostQuorum) && finding.body.member_id.is_none();
-    is_back
-        || is_of_group
-        || (!finding.is_harmless() && lingering.into_iter().any(|problem| finding.is(problem)))
+    is_back || is_of_group || (lingers && !finding.is_harmless())
 }
 
 /// Whether a finding of the doctor says better what a member has reported. The doctor has asked the other members too.
