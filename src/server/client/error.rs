@@ -114,6 +114,9 @@ pub(crate) enum Unreachable {
     Timeout,
     #[error("the server closed the connection{}", closing_advice(.tls_hint.as_deref(), true))]
     Closed { tls_hint: Option<String> },
+    /// The member says why it does not serve yet.
+    #[error("{}", .0.message())]
+    Starting(#[source] Status),
     /// The member refuses the caller.
     #[error("{}", .0.message())]
     Denied(#[source] Status),

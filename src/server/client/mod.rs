@@ -259,7 +259,7 @@ const READS: [&str; 18] = [
 /// How long a member has to answer a probe before the next member is tried.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Checks that a member answers at all, even with an error. Connecting does not show this: the kernel accepts
+/// Checks that a member answers at all, and has finished its start. Connecting does not show this: the kernel accepts
 /// connections for a process that is paused, or has been killed a moment ago.
 async fn probe(members: &Endpoints, channel: Channel, limit: Duration) -> Result<(), Unreachable> {
     // This call needs no login, so it leaves no denial in the audit log.
@@ -267,6 +267,9 @@ async fn probe(members: &Endpoints, channel: Channel, limit: Duration) -> Result
     let answer = timeout(limit, check).await.map_err(|_| Unreachable::Timeout)?;
     match answer.map_err(|status| members.failed(status)) {
         Err(ClientError::Transport { tls_hint, .. }) => Err(Unreachable::Closed { tls_hint }),
+        Err(ClientError::Rejected(status)) if status.code() == tonic::Code::Unavailable => {
+            Err(Unreachable::Starting(status))
+        }
         _ => Ok(()),
     }
 }

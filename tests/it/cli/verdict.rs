@@ -5,7 +5,8 @@ use serde_json::Value;
 use crate::kit::etcd::comparable_etcd;
 use crate::kit::programs::program;
 use crate::kit::{
-    Cluster, Dkv, Fault, Member, Process, eventually, free_address, parse, printed, single_member,
+    Cluster, Dkv, Fault, Guard, Member, Process, eventually, free_address, free_port, parse, printed,
+    serve_command, single_member, try_http,
 };
 
 /// The finding with this name in a JSON list. `doctor` has the name under another key.
@@ -153,4 +154,19 @@ fn a_member_that_does_not_answer_is_unavailable() {
     let text = printed(&output);
     assert!(text.contains("Verdict: unavailable.") && text.contains("silent member"), "{text}");
     assert_eq!(output.status.code(), Some(1));
+}
+
+#[test]
+fn commands_pass_over_a_starting_member_and_the_status_says_what_it_waits_for() {
+    let (cluster, serving) = single_member("verdict-starting", &[]);
+    let port = free_port();
+    let address = format!("127.0.0.1:{port}");
+    let mut command = serve_command(&cluster.dkv.path("starting"), &address, &free_address());
+    let _starting = Guard::spawn(command.args(["--join", &free_address()]));
+    let reason = eventually("the reason", || try_http(port, "GET /readyz", "", "")).text();
+
+    let put = cluster.dkv.run(&format!("put key value --endpoints {address},{}", serving.address));
+    assert!(put.status.success(), "{put:?}");
+    let status = printed(&cluster.dkv.run(&format!("status --endpoints {address}")));
+    assert!(status.contains(reason.trim()), "{reason}{status}");
 }

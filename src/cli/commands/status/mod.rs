@@ -4,10 +4,13 @@
 
 mod verdict;
 
+use std::future::pending;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use serde::Serialize;
 use tokio::task::JoinError;
+use tokio::time::sleep;
 use tonic::Code;
 
 use self::verdict::ClusterVerdict;
@@ -25,7 +28,12 @@ use crate::server::proto::dkv::{
     self, BackupStatus, ClusterReport, GeoStatus, LinkStatus, Problems, ReplicaState,
 };
 use crate::server::proto::sentences::read_refusal;
-use crate::server::proto::{Member, StatusRequest, StatusResponse, method};
+use crate::server::proto::{
+    HealthCheckRequest, HealthCheckResponse, Member, StatusRequest, StatusResponse, method,
+};
+
+/// An endpoint that has given no status in this time is asked whether it is starting.
+const HEALTH_CHECK_DELAY: Duration = Duration::from_secs(1);
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Arguments {
@@ -258,13 +266,31 @@ fn if_served<T>(answer: Result<T, ClientError>) -> Result<Option<T>, ClientError
     }
 }
 
+/// The status of an endpoint, or why there is none.
+async fn fetch_status(endpoint: &Endpoints) -> Result<StatusResponse, String> {
+    // A member that is still starting leaves the status unanswered, and tells the health check what it waits for.
+    let starting = async {
+        sleep(HEALTH_CHECK_DELAY).await;
+        match submit::<_, HealthCheckResponse>(endpoint, method::health::CHECK, HealthCheckRequest::default())
+            .await
+        {
+            Err(ClientError::Rejected(status)) if status.code() == Code::Unavailable => {
+                status.message().to_owned()
+            }
+            _ => pending().await,
+        }
+    };
+    tokio::select! {
+        status = submit(endpoint, method::maintenance::STATUS, StatusRequest {}) => status.map_err(|error| error.to_string()),
+        reason = starting => Err(reason),
+    }
+}
+
 /// Asks one endpoint for its status, name, links and details.
 async fn query(endpoint: Endpoints, Target { member, address, obstacle }: Target) -> Answer {
     let status = match obstacle {
         Some(reason) => Err(reason),
-        None => submit(&endpoint, method::maintenance::STATUS, StatusRequest {})
-            .await
-            .map_err(|it| it.to_string()),
+        None => fetch_status(&endpoint).await,
     };
     let findings = Err(String::new());
     let mut answer = Answer {

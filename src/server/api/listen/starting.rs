@@ -1,4 +1,4 @@
-//! Answers on a client port while the member's start takes long. Every request fails with the reason.
+//! Answers on a client port while the member's start takes long. Requests fail with the reason.
 //!
 //! This runs on a worker, because the member's own thread blocks while it loads the store.
 
@@ -28,6 +28,7 @@ use super::workers::Workers;
 use super::{BEGINNING_TIMEOUT, HEADER_BYTES_MAX, Service};
 use crate::server::api::grpc::is_grpc;
 use crate::server::api::web::response::{JSON, TEXT, text};
+use crate::server::proto::method;
 use crate::server::tls::refusals::Ends;
 use crate::server::tls::{Credentials, Stream};
 
@@ -187,7 +188,13 @@ async fn serve_http2(
     let mut builder = h2::server::Builder::new();
     builder.max_header_list_size(HEADER_BYTES_MAX as u32).max_concurrent_streams(CONNECTIONS_MAX as u32);
     let mut connection = builder.handshake(stream).await?;
+    let mut unanswered = None;
     while let Some((request, mut responder)) = connection.accept().await.transpose()? {
+        // The commands of releases up to 0.1.3 probe with this call, and stay with a member that gives any answer.
+        if request.uri().path() == method::maintenance::STATUS {
+            unanswered.replace(responder);
+            continue;
+        }
         let (head, body) = answer(&request.map(drop)).into_parts();
         let body = body.collect().await.unwrap_or_default().to_bytes();
         let mut sender = responder.send_response(Response::from_parts(head, ()), body.is_empty())?;
