@@ -48,6 +48,8 @@ pub(super) struct History {
     is_mirror: bool,
     /// Whether this member has led since its start.
     has_led: bool,
+    /// The least size of the store since this leader found its live keys at the quota.
+    full_at_bytes: Option<u64>,
     /// For how long earlier runs have sampled. The host's time plus this is the uptime.
     earlier_uptime: Duration,
     /// The revision at earlier uptimes, oldest first.
@@ -171,15 +173,24 @@ impl History {
         }
     }
 
+    /// Notes the size of the store when its live keys reach the quota, and whenever it shrinks afterwards.
+    fn note_fullness(&mut self, retention: Retention) {
+        let is_full = retention.bytes.is_some_and(|(_, quota_bytes)| self.usage.live_bytes >= quota_bytes);
+        let least_bytes = self.usage.total_bytes().min(self.full_at_bytes.unwrap_or(u64::MAX));
+        self.full_at_bytes = is_full.then_some(least_bytes);
+    }
+
     /// The compaction for a history that is too large. Each round halves the number of revisions.
     fn over_size(&self, retention: Retention) -> Option<Compaction> {
         let (_, quota_bytes) = retention.bytes?;
         // A mirror keeps what etcd keeps, as far as the quota allows.
         let wanted_bytes = if self.is_mirror { quota_bytes } else { self.wanted_bytes(retention)? };
         let Usage { live_bytes, history_bytes, .. } = self.usage;
-        // No compaction would let a put in, and the history cannot grow without puts. So a quota that was lowered by
-        // mistake costs no history. A mirror gets its puts from etcd.
-        if live_bytes >= quota_bytes && !self.is_mirror {
+        // No compaction would let a put in, so a quota that was lowered by mistake costs no history. But links, a takeover
+        // and older members can still add to a full store, and the history must not grow without a bound.
+        let has_grown =
+            self.full_at_bytes.is_none_or(|bytes| self.usage.total_bytes() > bytes + quota_bytes / 10);
+        if !has_grown && !self.is_mirror {
             return None;
         }
         let left_bytes = quota_bytes.saturating_sub(live_bytes);
@@ -269,6 +280,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
     pub(super) fn limit_history(&mut self, out: &mut Output) -> Option<Command> {
         let retention = self.retention();
         self.history.lead(retention);
+        self.history.note_fullness(retention);
         let Compaction { revision, is_early } =
             self.history.due(retention, self.history.earlier_uptime + self.now)?;
         if is_early {
@@ -349,7 +361,17 @@ mod tests {
         assert_eq!(due(&sized(history(Some(20), 100), 800, 101), BY_SIZE), Some(60));
         assert_eq!(due(&sized(history(Some(20), 100), 800, 200), BY_SIZE), Some(100), "the quota is reached");
         assert_eq!(due(&sized(history(Some(20), 100), 999, 1), BY_SIZE), Some(100));
-        assert_eq!(due(&sized(history(Some(20), 100), 1000, 500), BY_SIZE), None, "it would let no put in");
+    }
+
+    #[test]
+    fn a_full_store_keeps_its_history_until_that_grows() {
+        let mut full = sized(history(Some(20), 100), 1000, 500);
+        full.note_fullness(BY_SIZE);
+        for (history_bytes, expected) in [(500, None), (600, None), (601, Some(100))] {
+            full = sized(full, 1000, history_bytes);
+            full.note_fullness(BY_SIZE);
+            assert_eq!(due(&full, BY_SIZE), expected, "{history_bytes}");
+        }
     }
 
     /// A store at revision 100, whose last revision has deleted all keys.
