@@ -205,6 +205,11 @@ problems! {
 impl Problem {
     /// The kinds that need no known cause.
     pub const SYMPTOMS: [Problem; 3] = [Problem::FailingWrites, Problem::FailingReads, Problem::StuckLog];
+
+    /// The kinds whose [detail](Finding::detail) may quote a key. Certificates can protect the keys while authentication
+    /// is off, so only an operator gets that detail.
+    pub const QUOTING_KEYS: [Problem; 4] =
+        [Problem::StuckTakeover, Problem::AbortedTakeover, Problem::FailingWrites, Problem::FailingReads];
 }
 
 /// The key by which findings are listed. An operator acts on a cause, so the causes of a failure precede its symptoms.

@@ -76,7 +76,7 @@ fn a_lost_quorum_shows_everywhere_with_the_latest_backup_and_then_ends() {
 #[test]
 #[ignore = "gate"]
 fn failing_writes_are_a_finding_of_their_own_until_they_succeed() {
-    let (_cluster, member) = single_member("verdict-writes", &["--quota-backend-bytes", "100000"]);
+    let (_cluster, mut member) = single_member("verdict-writes", &["--quota-backend-bytes", "100000"]);
     let value = "v".repeat(110_000);
     member.put("large", &value);
     let finding = eventually("the symptom", || {
@@ -84,7 +84,8 @@ fn failing_writes_are_a_finding_of_their_own_until_they_succeed() {
         find(&page(&member)["findings"], "failing-writes").cloned()
     });
     assert_eq!(finding["severity"], "unavailable");
-    assert!(finding["reason"].as_str().is_some_and(|it| it.contains("database space exceeded")), "{finding}");
+    assert!(finding["reason"].as_str().is_some_and(|it| !it.contains("space exceeded")), "{finding}");
+    member.await_log_parts(&["failing writes", "database space exceeded"]);
     assert!(find(&page(&member)["findings"], "failing-reads").is_none());
     await_everywhere(&member, "full-store", "unavailable");
     member.request(&["del", "large"]);

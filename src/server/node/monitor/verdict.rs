@@ -7,7 +7,7 @@ use humantime::{format_duration, format_rfc3339_seconds};
 use tracing::Level;
 
 use crate::core::auth::Summary;
-use crate::core::health::{self, Monitor, Observations, Severity, Subject};
+use crate::core::health::{self, Monitor, Observations, Problem, Severity, Subject};
 use crate::server::node::client::Client;
 use crate::server::node::metrics::health::History;
 use crate::server::node::runtime::next_tick;
@@ -30,7 +30,7 @@ const DRIFT_MAX: Duration = Duration::from_secs(2);
 pub(crate) enum Reader {
     /// Root, or the member's log.
     Operator,
-    /// A reader without a login. While authentication is on, it gets no prefixes, accounts or locations.
+    /// A reader without a login. It gets no keys. While authentication is on, it gets no prefixes, accounts or locations.
     Anyone,
 }
 
@@ -58,22 +58,28 @@ impl Client {
             history.start_time = start_time;
         }
         let time = history.start_time + now;
-        let word = |shows_all| Verdict {
-            name: verdict.severity().verdict().to_owned(),
-            findings: verdict
-                .findings
-                .iter()
-                .map(|it| to_message(it, &observations, time, shows_all))
-                .collect(),
+        let is_open = self.is_open();
+        let word = |reader| {
+            let mut findings = Vec::new();
+            for finding in &verdict.findings {
+                let is_public = is_open && !Problem::QUOTING_KEYS.contains(&finding.problem);
+                findings.push(to_message(
+                    finding,
+                    &observations,
+                    time,
+                    reader == Reader::Operator || is_public,
+                ));
+            }
+            Verdict { name: verdict.severity().verdict().to_owned(), findings }
         };
 
-        let public = word(self.is_open());
+        let public = word(Reader::Anyone);
         health.public.send_if_modified(|published| {
             let has_changed = published.summary() != public.summary();
             published.clone_from(&public);
             has_changed
         });
-        if reader == Reader::Operator { word(true) } else { public }
+        if reader == Reader::Operator { word(reader) } else { public }
     }
 
     /// Whether authentication is off. A member that replays the log may not have reached the entry that has turned it on.
