@@ -82,6 +82,14 @@ pub(crate) fn reply_unread() -> Status {
     Status::unavailable("the client has stopped reading the reply")
 }
 
+/// The client of a watch stream does not keep up.
+pub(crate) fn watch_unread() -> Status {
+    Status::unavailable(
+        "the client reads this watch stream too slowly, and the member needs its memory: watch again after the last \
+         revision received",
+    )
+}
+
 /// The member has ended a long read, because of the memory that it kept.
 pub(crate) fn read_ended() -> Status {
     Status::unavailable(

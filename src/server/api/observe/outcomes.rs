@@ -55,11 +55,13 @@ impl Access {
 /// request had arrived and was valid.
 pub(crate) fn is_members_fault(ending: &Ending<'_>, awaits_member: bool) -> bool {
     // These have the code `Unavailable` only so that the client tries again.
-    let of_clients: [fn() -> Status; 3] =
-        [errors::reply_unread, errors::login_outdated, errors::auth::too_many_attempts];
+    let of_clients: [fn() -> Status; 4] =
+        [errors::reply_unread, errors::watch_unread, errors::login_outdated, errors::auth::too_many_attempts];
     match ending.code {
         Code::Unavailable => !of_clients.iter().any(|error| error().message() == ending.error),
-        Code::DataLoss | Code::Unknown => true,
+        Code::DataLoss => true,
+        // As in etcd, locks and elections have this code for their ordinary answers, such as an election without a leader.
+        Code::Unknown => false,
         Code::Internal => awaits_member,
         Code::DeadlineExceeded | Code::Cancelled => awaits_member && ending.duration >= PATIENCE_MIN,
         // The other errors with this code are about the size of one request or reply.
@@ -218,6 +220,7 @@ mod tests {
             is_members_fault(&ending, true)
         };
         assert!(counts(errors::no_leader(), 0) && counts(errors::too_many(), 0));
+        assert!(!counts(Status::unknown("election: no leader"), 0) && !counts(errors::watch_unread(), 0));
         assert!(counts(errors::request_cancelled(), 500) && !counts(errors::request_cancelled(), 50));
         for error in
             [errors::rules::over_rate(&Principal::Default), errors::too_many_keys(1), errors::reply_unread()]

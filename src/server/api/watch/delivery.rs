@@ -146,10 +146,7 @@ impl<'a> Delivery<'a> {
             // A deferred fragment has reserved its memory, and another request waits for some.
             let keeps_reservation = holds_view && sent_bytes == 0 && self.writer.share().is_contended();
             if fills_backlog || keeps_space || keeps_reservation {
-                let status = Status::unavailable(
-                    "the client reads this watch stream too slowly, and the member needs its memory: watch again \
-                     after the last revision received",
-                );
+                let status = errors::watch_unread();
                 self.writer.abort(status.clone());
                 return Err(status);
             }
