@@ -36,6 +36,8 @@ const UNLIMITED_BYTES: u64 = i64::MAX.unsigned_abs();
 
 /// The validated configuration of a member.
 pub(crate) struct Plan {
+    /// See [`expect_more_disk_space`](Plan::expect_more_disk_space).
+    pub(super) expects_disk_space: bool,
     pub(super) config: Config,
     pub(super) settings: Settings,
     pub(super) extras: Extras,
@@ -102,6 +104,7 @@ impl Plan {
         let backups = config.records.backups(config.directory())?;
         let observers = config.records.observers(config.name(), &config.directory())?;
         Ok(Plan {
+            expects_disk_space: false,
             settings,
             links: Links::new(peer_credentials),
             link_access,
@@ -156,7 +159,7 @@ impl Plan {
             is_engine_named: self.config.engine.names_engine(),
             quota_in_memory_bytes: quota_bytes(false),
             quota_on_disk_bytes: quota_bytes(true),
-            free_disk_bytes: free_bytes(self.directory()),
+            free_disk_bytes: free_bytes(self.directory()).filter(|_| !self.expects_disk_space),
         }
     }
 

@@ -14,6 +14,11 @@ impl Plan {
         self.links.clone()
     }
 
+    /// Lets a join go on whatever the free disk space is, because the caller frees space once the member is admitted.
+    pub(crate) fn expect_more_disk_space(&mut self) {
+        self.expects_disk_space = true;
+    }
+
     /// Makes a first start join a cluster, and never create one.
     pub(crate) fn forbid_bootstrap(&mut self) {
         if let Some(joining) = &mut self.peers.joining {

@@ -126,6 +126,9 @@ impl Pod {
             let Ok(Some(cluster)) = cluster_of(&self.directory) else { return Ok(()) };
             return self.check_rivals(cluster, PODS_MAX).await;
         }
+        if self.aside().try_exists()? {
+            plan.expect_more_disk_space();
+        }
         let seeds = match self.api.scale(&self.set).await {
             Ok(scale) => self.seeds_at(scale),
             Err(error) => {
@@ -147,6 +150,13 @@ impl Pod {
                 );
                 plan.forbid_bootstrap();
             }
+            // An empty cluster would displace the real one, so the kubelet must try again.
+            Err(ApiError::Unavailable(error)) => {
+                return Err(io::Error::other(format!(
+                    "cannot check whether other volumes hold a cluster: {error}"
+                )));
+            }
+            // The role of an earlier release may not read claims.
             Err(error) => {
                 tracing::warn!("cannot check whether other volumes hold a cluster: {error}");
                 plan.limit_seeds(seeds);
