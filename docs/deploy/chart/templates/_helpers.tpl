@@ -22,13 +22,13 @@ resources:
 
 {{/*
 Not empty if a rollout cannot finish. It waits until the pod that it has replaced is ready, which needs a quorum. The only
-pod of a StatefulSet needs no other.
+pod of a StatefulSet needs no other. Any ready pod shows a quorum, since pods that have never joined do not vote.
 */}}
 {{- define "dkv.lacksQuorum" -}}
 {{- $set := lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name }}
 {{- $replicas := int (dig "spec" "replicas" 0 $set) }}
 {{- $ready := int (dig "status" "readyReplicas" 0 $set) }}
-{{- if and (gt $replicas 1) (gt (int .Values.replicas) 1) (le $ready (int (div $replicas 2))) }}
+{{- if and (gt $replicas 1) (gt (int .Values.replicas) 1) (eq $ready 0) }}
 {{- printf "%d of %d pods are ready, which is no quorum" $ready $replicas }}
 {{- end }}
 {{- end }}
