@@ -3,15 +3,15 @@ groups:
   - name: dkv
     rules:
       # Each member decides its own findings. These three rules cover all of them, including those of later releases.
+      # Their ranges bridge the pauses of a finding that comes and goes.
       - alert: DkvUnavailable
-        expr: dkv_finding_start_timestamp_seconds{job=~".*dkv.*",severity="unavailable"}
-        for: 1m
+        expr: max_over_time(dkv_finding_start_timestamp_seconds{job=~".*dkv.*",severity="unavailable"}[90s])
+        for: 2m
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.subject }}: {{ $labels.finding }} since {{ $value | humanizeTimestamp }}"
           description: "{{ $labels.remedy }}. dkv status shows the evidence."
 
-      # The range bridges the pauses of a finding that comes and goes.
       - alert: DkvDegraded
         expr: max_over_time(dkv_finding_start_timestamp_seconds{job=~".*dkv.*",severity="degraded"}[2m])
         for: 5m

@@ -8,7 +8,7 @@ use super::{Exporter, Labels};
 use crate::server::node::client::Client;
 use crate::server::proto::dkv::LinkStatus;
 
-/// Percent-encodes unusual bytes, because the encoder does not escape label values.
+/// Percent-encodes unusual bytes, because a label value must be UTF-8, and a key need not be.
 pub(super) fn encoded_label(name: &'static str, value: &[u8]) -> (&'static str, String) {
     let is_plain = |byte: &u8| byte.is_ascii_graphic() && !b"\"\\%".contains(byte);
     let encode = |byte| if is_plain(byte) { char::from(*byte).to_string() } else { format!("%{byte:02X}") };
