@@ -5,8 +5,8 @@ use serde_json::Value;
 use crate::kit::etcd::comparable_etcd;
 use crate::kit::programs::program;
 use crate::kit::{
-    Cluster, Dkv, Fault, Guard, Member, Process, eventually, free_address, free_port, parse, printed,
-    serve_command, single_member, try_http,
+    Cluster, Dkv, Fault, Guard, Member, Process, Scratch, eventually, free_address, free_port, parse,
+    printed, serve_command, single_member, try_http,
 };
 
 /// The finding with this name in a JSON list. `doctor` has the name under another key.
@@ -162,7 +162,8 @@ fn commands_pass_over_a_starting_member_and_the_status_says_what_it_waits_for() 
     let (cluster, serving) = single_member("verdict-starting", &[]);
     let port = free_port();
     let address = format!("127.0.0.1:{port}");
-    let mut command = serve_command(&cluster.dkv.path("starting"), &address, &free_address());
+    let directory = Scratch::new("verdict-joiner");
+    let mut command = serve_command(directory.path(), &address, &free_address());
     let _starting = Guard::spawn(command.args(["--join", &free_address()]));
     let reason = eventually("the reason", || try_http(port, "GET /readyz", "", "")).text();
 
