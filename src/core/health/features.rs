@@ -73,7 +73,7 @@ fn check_takeover(observations: &Observations, own: &Subject, findings: &mut Vec
         Phase::Following => (
             Severity::Notice,
             "the cluster follows etcd, which takes all writes and must keep running",
-            "When all clients use this cluster, run `dkv takeover finish`",
+            "When this cluster is healthy and all clients use it, run `dkv takeover finish`",
         ),
         Phase::Switching => (
             Severity::Warning,
@@ -110,8 +110,7 @@ fn check_quota(quota: &PrefixQuota, phase: Phase, trends: &Trends) -> Option<Fin
     }
     let usage = usage.join(" and ");
     let subject = Subject::Quota(quota.prefix.clone());
-    let remedy =
-        "Delete keys under the prefix: `dkv du` shows the largest. Or raise the limit with `dkv quota set`";
+    let remedy = "Raise the limit with `dkv quota set`, or delete the keys that are no longer needed: `dkv du` shows where they are";
 
     // While etcd takes the writes, a quota only counts.
     let is_enforced = quota.is_enforced && !phase.is_mirror();

@@ -22,6 +22,17 @@ pub const OTHER_CLUSTER_CAUSES: &str = "a member of another cluster is there. Ne
     --revision and --bump-revision: restore the member that differs again. After a recovery, the other members need \
     empty data directories";
 
+/// The remedy for a member without a leader, while a majority of the voters run.
+pub const CONNECT_MEMBERS: &str = "A majority of the voters run, so do not recover or restore the cluster. Check that they can \
+    reach each other's peer addresses (see `dkv member list`), and that their disks work";
+
+/// The remedy if they may not run. They may be serving behind a partition, and a recovery would then make a second cluster.
+pub const START_OR_RECOVER: &str = "Start the missing members, or repair the network if they run. Only if they are permanently \
+    lost, stop a surviving member and run `dkv recover --force-new-cluster DIRECTORY`, which explains the possible data loss first";
+
+/// The same in a sharded cluster.
+pub const START_OR_RESTORE: &str = "Start the missing members, or repair the network if they run. Only if they are permanently lost, restore a backup";
+
 const REPLACE_STALE: &str = "If the member's latest data directory exists, start it with that. Otherwise start it with \
     --replace and an empty data directory";
 
@@ -92,14 +103,15 @@ fn check_leader(observations: &Observations, trends: &Trends) -> Option<Finding>
         // Only the peers see their connections fail, and the operator asks the member that does not serve.
         reason += "; it has received nothing from its peers";
         &open_port
+    } else if observations.is_new {
+        // A recovery from this member would make an empty cluster.
+        "This member has never had a leader. Start the other members, or correct what the errors name"
     } else if reached >= quorum || voters.is_empty() {
-        "Check that the members can reach each other's peer addresses (see `dkv member list`), and that their disks work"
+        CONNECT_MEMBERS
     } else if is_sharded {
-        "Start the missing members, or repair the network if they run. If they are permanently lost, restore a backup"
+        START_OR_RESTORE
     } else {
-        // The others may be serving behind a partition. A recovery would then make a second cluster.
-        "Start the missing members, or repair the network if they run. Only if they are permanently lost, stop a \
-         surviving member and run `dkv recover --force-new-cluster DIRECTORY`, which explains the possible data loss first"
+        START_OR_RECOVER
     };
     Some(Finding::new(Problem::LostQuorum, Subject::Member(observations.own), reason, remedy).with_age(age))
 }

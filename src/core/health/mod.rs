@@ -35,7 +35,10 @@ use core::time::Duration;
 
 pub use self::features::{RENEW, check_certificate};
 pub use self::finding::{Finding, Problem, Severity, Subject, rank};
-pub use self::members::{CHOOSE_CLUSTER, OTHER_CLUSTER_CAUSES, REPLACE_CORRUPT};
+pub use self::members::{
+    CHOOSE_CLUSTER, CONNECT_MEMBERS, OTHER_CLUSTER_CAUSES, REPLACE_CORRUPT, START_OR_RECOVER,
+    START_OR_RESTORE,
+};
 pub use self::observations::*;
 pub use self::trends::Trends;
 

@@ -19,6 +19,8 @@ pub struct Observations {
     pub peer_address: String,
     /// All members, including the observer. A new member may know none yet.
     pub members: BTreeMap<NodeId, Peer>,
+    /// Whether the observer has never been in a term.
+    pub is_new: bool,
     /// The log of the first group.
     pub log: Log,
     /// The writes of clients.

@@ -8,8 +8,9 @@ use super::finding::counted;
 use super::trends::Event;
 use super::{Finding, Observations, Problem, Replica, Severity, Store, Subject, Trends};
 
-const STALL_REMEDY: &str = "Check this member's disk and the kernel log. The member resumes by itself when the disk does. \
-    Otherwise start it on another disk, with --replace and an empty data directory";
+const STALL_REMEDY: &str = "Check the member's disk and the kernel log. If several members stall at once, look at the storage \
+    that they share. A member resumes by itself when its disk does. Only while the others serve may you start it on another \
+    disk, with --replace and an empty data directory";
 
 const SNAPSHOT_REMEDY: &str = "Check this member's disk, its free space and the permissions of its data directory. The \
     member retries by itself. Do not restart it while its snapshot file is damaged";
@@ -105,7 +106,7 @@ fn quota_remedy(store: Store) -> String {
     let grow = if store.is_on_disk {
         "if the disks have enough space, restart the members one at a time with a larger --quota-backend-bytes"
     } else {
-        "restart the members in memory one at a time: with --engine disk, or with more memory and a larger \
+        "restart the members one at a time, which keeps their data: with --engine disk, or with more memory and a larger \
          --quota-backend-bytes"
     };
     format!(

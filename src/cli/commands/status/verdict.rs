@@ -1,11 +1,12 @@
 //! The last lines of `dkv status`: one verdict for the members that were asked, and their findings.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use super::{Answer, backup_report, known_members};
 use crate::cli::findings::{self, Finding};
 use crate::cli::output::escape;
-use crate::core::health::{Problem, Severity};
+use crate::core::health::{CONNECT_MEMBERS, Problem, START_OR_RECOVER, START_OR_RESTORE, Severity};
 use crate::server::client::NO_LEADER;
 
 const SILENCE_REMEDY: &str = "Start the member, or check that this machine can reach it. If it runs, correct what the \
@@ -27,7 +28,15 @@ impl ClusterVerdict {
         let mut of_members = Vec::from_iter(answers.iter().filter_map(|answer| answer.findings.clone().ok()));
         of_members.push(answers.iter().filter_map(|answer| silence(answer, answers)).collect());
         of_members.push(Vec::from_iter(backup_report(answers).and_then(|report| report.missing_target())));
-        let findings = findings::merge(of_members);
+        let mut findings = findings::merge(of_members);
+        // A member that is cut off cannot know that the others run.
+        if has_running_majority(answers) {
+            for Finding { body, .. } in &mut findings {
+                if [START_OR_RECOVER, START_OR_RESTORE].contains(&body.remedy.as_str()) {
+                    CONNECT_MEMBERS.clone_into(&mut body.remedy);
+                }
+            }
+        }
 
         let answered = Vec::from_iter(answers.iter().filter(|answer| answer.status.is_ok()));
         let mut severity = findings::severity(&findings);
@@ -40,6 +49,19 @@ impl ClusterVerdict {
         let is_known = severity > Severity::Warning || answered.iter().all(|answer| answer.findings.is_ok());
         ClusterVerdict { severity: is_known.then_some(severity), findings, caveats: caveats(answers) }
     }
+}
+
+/// Whether all members were asked, and a majority of the voters have answered.
+fn has_running_majority(answers: &[Answer]) -> bool {
+    let voters = Vec::from_iter(
+        answers.iter().filter(|it| it.member.as_ref().is_none_or(|member| !member.is_learner)),
+    );
+    let mut running = BTreeSet::new();
+    for status in voters.iter().filter_map(|voter| voter.status.as_ref().ok()) {
+        running.extend(status.header.as_ref().map(|header| header.member_id));
+    }
+    let has_asked_all = answers.iter().all(|answer| answer.member_count <= answers.len());
+    has_asked_all && running.len() > voters.len() / 2
 }
 
 fn is_serving_voter(answer: &Answer) -> bool {
@@ -91,5 +113,41 @@ impl fmt::Display for ClusterVerdict {
         }
         writeln!(f)?;
         findings::condense(&self.findings).iter().try_for_each(|finding| write!(f, "\n{finding}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::server::proto::{Member, ResponseHeader, StatusResponse};
+
+    /// The answer of one of three voters. If it runs, it is cut off from the others.
+    fn answer(id: u64, runs: bool) -> Answer {
+        let header = Some(ResponseHeader { member_id: id, ..ResponseHeader::default() });
+        let status = if runs {
+            Ok(StatusResponse { header, ..StatusResponse::default() })
+        } else {
+            Err(String::new())
+        };
+        let lost_quorum = Finding::of_member(id, &[], Problem::LostQuorum, "", START_OR_RECOVER);
+        Answer {
+            address: id.to_string(),
+            member: Some(Member { id, ..Member::default() }),
+            findings: status.clone().map(|_| vec![lost_quorum]),
+            status,
+            leader_name: None,
+            geo: None,
+            details: None,
+            member_count: 3,
+        }
+    }
+
+    #[test]
+    fn a_recovery_is_not_advised_while_a_majority_runs() {
+        let advises =
+            |answers: &[Answer]| ClusterVerdict::of(answers).to_string().contains("--force-new-cluster");
+        assert!(advises(&[answer(1, true)]));
+        assert!(advises(&[answer(1, true), answer(2, false), answer(3, false)]));
+        assert!(!advises(&[answer(1, true), answer(2, true), answer(3, false)]));
     }
 }

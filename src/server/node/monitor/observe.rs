@@ -28,6 +28,7 @@ impl Client {
         let mut observations = Observations {
             own: self.raft_status().id,
             members: self.observe_members(),
+            is_new: self.raft_status().term.0 == 0,
             log: self.observe_log(),
             stalls: self.stalls().iter().map(ToString::to_string).collect(),
             snapshot_faults: self.metrics().snapshot_faults.current(),
