@@ -22,7 +22,7 @@ pub const RENEW: &str =
 
 pub(super) fn check(observations: &Observations, trends: &Trends, findings: &mut Vec<Finding>) {
     let own = Subject::Member(observations.own);
-    check_takeover(observations, &own, findings);
+    check_takeover(observations, trends, &own, findings);
     for quota in observations.quotas.iter().flatten() {
         findings.extend(check_quota(quota, observations.takeover.phase, trends));
     }
@@ -51,7 +51,7 @@ pub(super) fn check(observations: &Observations, trends: &Trends, findings: &mut
     }
 }
 
-fn check_takeover(observations: &Observations, own: &Subject, findings: &mut Vec<Finding>) {
+fn check_takeover(observations: &Observations, trends: &Trends, own: &Subject, findings: &mut Vec<Finding>) {
     let takeover = &observations.takeover;
     // The problems have etcd's addresses, and may have one of its keys.
     let problems = takeover.problems.join("; ");
@@ -90,6 +90,11 @@ fn check_takeover(observations: &Observations, own: &Subject, findings: &mut Vec
             run `dkv takeover start --from ADDRESSES` again";
         let finding = Finding::new(Problem::StuckTakeover, own.clone(), reason, remedy);
         findings.push(finding.with_severity(Severity::Unavailable).with_detail(cause));
+    } else if trends.recent(&Event::RefusedByEtcd).is_some() {
+        let reason = "etcd takes the writes during a takeover, and refuses them because its database is full";
+        let remedy = "Compact and defragment etcd, or raise its quota. Then run `etcdctl alarm disarm` there";
+        let finding = Finding::new(Problem::StuckTakeover, own.clone(), reason, remedy);
+        findings.push(finding.with_severity(Severity::Unavailable));
     } else if !problems.is_empty() {
         let remedy = "Remove the cause, and the takeover goes on by itself. To stay with etcd, point the clients at it and \
             run `dkv takeover abort`";

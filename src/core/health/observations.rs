@@ -222,6 +222,8 @@ pub struct Takeover {
     pub phase: Phase,
     /// Why no member of etcd answers the observer.
     pub lost_contact: Option<String>,
+    /// How many forwarded writes etcd has refused for lack of space.
+    pub writes_without_space: u64,
     /// What else holds it up, or what has aborted it.
     pub problems: Vec<String>,
 }

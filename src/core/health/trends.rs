@@ -11,6 +11,9 @@ use crate::core::raft::Index;
 /// calls to time out always has a failure in it.
 const WINDOW_UNITS: u32 = 10;
 
+/// The longest pause between two failures that belong together, if no call succeeds meanwhile.
+const BACKOFF_UNITS: u32 = 60;
+
 /// A refusal by a rule is reported for this long. Many clients back off for seconds after one.
 const REFUSAL_UNITS: u32 = 30;
 
@@ -22,6 +25,7 @@ const APPLY_LAG_ENTRIES_MAX: u64 = 5000;
 pub(super) enum Event {
     RefusedForMemory,
     RefusedWatcher,
+    RefusedByEtcd,
     RejectedConnection,
     ClosedConnection,
     DroppedAuditLine,
@@ -34,7 +38,10 @@ impl Event {
     fn units(&self) -> u32 {
         match self {
             // These make the verdict worse than a warning, so they end as soon as a symptom would.
-            Event::RefusedForMemory | Event::RefusedWatcher | Event::RejectedConnection => QUIET_UNITS,
+            Event::RefusedForMemory
+            | Event::RefusedWatcher
+            | Event::RefusedByEtcd
+            | Event::RejectedConnection => QUIET_UNITS,
             _ => REFUSAL_UNITS,
         }
     }
@@ -92,6 +99,7 @@ impl Trends {
         let mut totals = BTreeMap::from([
             (Event::RefusedForMemory, observations.memory.refused_calls),
             (Event::RefusedWatcher, observations.memory.refused_watchers),
+            (Event::RefusedByEtcd, observations.takeover.writes_without_space),
             (Event::RejectedConnection, observations.rejected_connections),
             (Event::ClosedConnection, observations.closed_connections),
             (Event::DroppedAuditLine, observations.dropped_audit_lines),
@@ -161,7 +169,8 @@ impl Trends {
     /// What clients have experienced, if their calls have failed or waited for too long to be a failover.
     pub(super) fn trouble(&self, trend: &CallTrend) -> Option<Trouble> {
         let streak = trend.streak.as_ref()?;
-        if streak.latest - streak.start < LASTING_UNITS * self.unit {
+        let is_quiet = self.now - streak.latest >= QUIET_UNITS * self.unit;
+        if is_quiet || streak.latest - streak.start < LASTING_UNITS * self.unit {
             return None;
         }
         let last_success = trend.succeeded_at.unwrap_or_default().max(streak.start);
@@ -240,7 +249,7 @@ struct Sample {
     oldest_wait: Duration,
 }
 
-/// A time in which calls have failed or waited without a quiet pause.
+/// A time in which calls have kept failing or waiting.
 #[derive(Clone, Debug)]
 struct Streak {
     start: Duration,
@@ -278,7 +287,12 @@ impl CallTrend {
             let streak = self.streak.get_or_insert(Streak { start, latest: now, samples: VecDeque::new() });
             streak.latest = now;
         }
-        self.streak.take_if(|streak| now - streak.latest >= QUIET_UNITS * unit);
+        // A client that backs off fails seldom. Its failures still add up, unless a call succeeds between them.
+        let has_ended = |streak: &mut Streak| {
+            let has_recovered = self.succeeded_at >= Some(streak.latest);
+            now - streak.latest >= if has_recovered { QUIET_UNITS * unit } else { BACKOFF_UNITS * unit }
+        };
+        self.streak.take_if(has_ended);
 
         let Some(Streak { samples, .. }) = &mut self.streak else { return };
         samples.retain(|old| now - old.at < WINDOW_UNITS * unit);
@@ -291,5 +305,31 @@ impl CallTrend {
             }
             _ => samples.push_back(sample),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The seconds at which writes are in trouble, if one fails or succeeds at each of these seconds.
+    fn troubled(failures: &[u64], successes: &[u64]) -> alloc::vec::Vec<u64> {
+        let mut trends = Trends::new(Duration::from_secs(1));
+        let mut observations = Observations::default();
+        let is_troubled = |second: &u64| {
+            observations.writes.failed += u64::from(failures.contains(second));
+            observations.writes.succeeded += u64::from(successes.contains(second));
+            trends.add(Duration::from_secs(*second), &observations);
+            trends.trouble(&trends.writes).is_some()
+        };
+        (0..100).filter(is_troubled).collect()
+    }
+
+    #[test]
+    fn the_failures_of_a_client_that_backs_off_add_up_unless_a_call_succeeds() {
+        assert_eq!(troubled(&[1, 2, 3], &[4]), [0; 0], "a failover");
+        assert_eq!(troubled(&[1, 11], &[]), [11, 12, 13]);
+        assert_eq!(troubled(&[1, 11], &[5]), [0; 0]);
+        assert_eq!(troubled(&[1, 90], &[]), [0; 0]);
     }
 }

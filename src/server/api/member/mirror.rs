@@ -211,6 +211,8 @@ impl Member {
         let error = of_etcd(error);
         if error.code() == Code::Unavailable {
             self.source.doubt();
+        } else if error.message().ends_with("database space exceeded") {
+            self.source.writes_without_space.add(1);
         }
         error
     }

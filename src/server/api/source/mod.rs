@@ -23,6 +23,7 @@ pub(crate) use self::etcd::{ANSWER_TIMEOUT, Etcd, explain, is_compacted, is_fenc
 use crate::core::takeover::{self, AccountsMark};
 use crate::server::client::LinkAccess;
 use crate::server::node::client::Client;
+use crate::server::node::metrics::Counter;
 
 /// How often etcd is asked for the state that has no events.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -55,12 +56,20 @@ pub(crate) struct Source {
     doubt: Notify,
     /// Why no member of etcd answers.
     pub(crate) problem: Problem,
+    /// The forwarded writes that etcd has refused for lack of space. Asking for its alarms would write to its log.
+    pub(crate) writes_without_space: Counter,
 }
 
 impl Source {
     pub(crate) fn new(access: LinkAccess) -> Source {
         let problem = Problem::new("cannot reach etcd");
-        Source { access, contact: watch::Sender::new(None), doubt: Notify::new(), problem }
+        Source {
+            access,
+            contact: watch::Sender::new(None),
+            doubt: Notify::new(),
+            problem,
+            writes_without_space: Counter::default(),
+        }
     }
 
     /// Probes etcd until this future is dropped.

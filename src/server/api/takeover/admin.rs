@@ -102,7 +102,8 @@ impl TakeoverService {
             return health::Takeover { phase, ..health::Takeover::default() };
         }
         let lost_contact = self.member.source.problem.get();
-        health::Takeover { phase, lost_contact, problems: self.own_status().problems }
+        let writes_without_space = self.member.source.writes_without_space.get();
+        health::Takeover { phase, lost_contact, writes_without_space, problems: self.own_status().problems }
     }
 
     /// Fails unless a takeover was started. An older member could not read its commands.
