@@ -16,7 +16,7 @@ use super::reply::Reply;
 use super::retries::Retries;
 use super::trace::Trace;
 use crate::server::api::errors;
-use crate::server::api::headers::TIMEOUT;
+use crate::server::api::headers::{MIN_REVISION, TIMEOUT};
 use crate::server::api::member::caller;
 use crate::server::api::observe::{Ending, Origin, Span};
 use crate::server::proto::method;
@@ -41,7 +41,8 @@ impl Call {
         let certificate = remote.certificate.clone();
         let origin = Origin { address: remote.address, caller: caller::identified(), certificate };
         let version = ClientVersion::of(request.headers());
-        let trace = Arc::new(Trace::begin(calls, path, version, origin, is_unary));
+        let is_symptomatic = !request.headers().contains_key(&MIN_REVISION);
+        let trace = Arc::new(Trace::begin(calls, path, version, origin, is_unary, is_symptomatic));
         let timeout = request.headers().get(&TIMEOUT);
         let timeout = timeout.and_then(|value| parse_timeout(value.to_str().ok()?));
         Call {

@@ -22,6 +22,8 @@ pub(crate) struct Trace {
     pub(crate) method: Arc<Method>,
     origin: Origin,
     is_unary: bool,
+    /// Whether the call can be a symptom. One that waits for a revision of the client's choice cannot.
+    is_symptomatic: bool,
     subject: OnceLock<Subject>,
     received_bytes: AtomicU64,
     sent_bytes: AtomicU64,
@@ -41,12 +43,14 @@ impl Trace {
         version: ClientVersion,
         origin: Origin,
         is_unary: bool,
+        is_symptomatic: bool,
     ) -> Trace {
         Trace {
             calls: Arc::clone(calls),
             method: calls.began(path, version),
             origin,
             is_unary,
+            is_symptomatic,
             subject: Default::default(),
             received_bytes: Default::default(),
             sent_bytes: Default::default(),
@@ -144,7 +148,8 @@ impl Trace {
     }
 
     fn outcomes(&self) -> Option<&Outcomes> {
-        Some(self.calls.outcomes(self.method.access?, self.subject.get()))
+        let access = self.method.access.filter(|_| self.is_symptomatic)?;
+        Some(self.calls.outcomes(access, self.subject.get()))
     }
 
     pub(super) fn request(&self) -> Request<'_> {
