@@ -110,6 +110,7 @@ fn a_rule_that_refuses_is_a_warning_whose_names_need_a_login() {
     assert!(status.contains("refusing-quota") && !status.contains("secret"), "{status}");
     let metrics = member.get("/metrics").text();
     assert!(!metrics.lines().any(|line| line.starts_with("dkv_finding") && line.contains("secret")));
+    assert!(member.prints(&["status"]).contains("Verdict: unknown. Authentication is on"));
     assert!(member.prints(&["status", "--user", "root:r"]).contains("the quota of \"/secret"));
 }
 

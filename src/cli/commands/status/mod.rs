@@ -100,6 +100,8 @@ struct Answer {
     member: Option<Member>,
     /// The status, or why there is none.
     status: Result<StatusResponse, String>,
+    /// Whether the member runs, and has refused the login.
+    is_denied: bool,
     leader_name: Option<String>,
     geo: Option<GeoStatus>,
     /// What dkv reports beyond etcd's status.
@@ -267,36 +269,39 @@ fn if_served<T>(answer: Result<T, ClientError>) -> Result<Option<T>, ClientError
 }
 
 /// The status of an endpoint, or why there is none.
-async fn fetch_status(endpoint: &Endpoints) -> Result<StatusResponse, String> {
+async fn fetch_status(endpoint: &Endpoints) -> Result<StatusResponse, ClientError> {
     // A member that is still starting leaves the status unanswered, and tells the health check what it waits for.
     let starting = async {
         sleep(HEALTH_CHECK_DELAY).await;
         match submit::<_, HealthCheckResponse>(endpoint, method::health::CHECK, HealthCheckRequest::default())
             .await
         {
-            Err(ClientError::Rejected(status)) if status.code() == Code::Unavailable => {
-                status.message().to_owned()
-            }
+            Err(ClientError::Rejected(status)) if status.code() == Code::Unavailable => status,
             _ => pending().await,
         }
     };
     tokio::select! {
-        status = submit(endpoint, method::maintenance::STATUS, StatusRequest {}) => status.map_err(|error| error.to_string()),
-        reason = starting => Err(reason),
+        status = submit(endpoint, method::maintenance::STATUS, StatusRequest {}) => status,
+        reason = starting => Err(ClientError::Rejected(reason)),
     }
 }
 
 /// Asks one endpoint for its status, name, links and details.
 async fn query(endpoint: Endpoints, Target { member, address, obstacle }: Target) -> Answer {
+    let mut is_denied = false;
     let status = match obstacle {
         Some(reason) => Err(reason),
-        None => fetch_status(&endpoint).await,
+        None => fetch_status(&endpoint)
+            .await
+            .inspect_err(|error| is_denied = error.is_denied())
+            .map_err(|error| error.to_string()),
     };
     let findings = Err(String::new());
     let mut answer = Answer {
         address,
         member,
         status,
+        is_denied,
         leader_name: None,
         geo: None,
         details: None,

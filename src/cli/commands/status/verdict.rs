@@ -38,7 +38,8 @@ impl ClusterVerdict {
             }
         }
 
-        let answered = Vec::from_iter(answers.iter().filter(|answer| answer.status.is_ok()));
+        let answered =
+            Vec::from_iter(answers.iter().filter(|answer| answer.status.is_ok() || answer.is_denied));
         let mut severity = findings::severity(&findings);
         if answered.is_empty() {
             severity = Severity::Unavailable;
@@ -71,16 +72,21 @@ fn is_serving_voter(answer: &Answer) -> bool {
 
 /// The finding for a member that has not answered this command.
 fn silence(answer: &Answer, all: &[Answer]) -> Option<Finding> {
-    let error = answer.status.as_ref().err().filter(|_| answer.is_failure())?;
+    let error = answer.status.as_ref().err().filter(|_| answer.is_failure() && !answer.is_denied)?;
     let (problem, remedy) = if error.ends_with(NO_LEADER) {
         (Problem::LostQuorum, LOGIN_REMEDY)
     } else {
         (Problem::SilentMember, SILENCE_REMEDY)
     };
-    Some(match &answer.member {
+    let mut finding = match &answer.member {
         Some(member) => Finding::of_member(member.id, &known_members(all), problem, error, remedy),
         None => Finding::new(&answer.address, problem, error, remedy),
-    })
+    };
+    // No quorum counts a learner.
+    if problem == Problem::SilentMember && answer.member.as_ref().is_some_and(|member| member.is_learner) {
+        Severity::Warning.name().clone_into(&mut finding.body.severity);
+    }
+    Some(finding)
 }
 
 fn caveats(answers: &[Answer]) -> Vec<String> {
@@ -94,6 +100,11 @@ fn caveats(answers: &[Answer]) -> Vec<String> {
                 "{address} runs an older release, which does not report failing calls or a takeover."
             ));
         }
+    }
+    if answers.iter().any(|answer| answer.is_denied) {
+        caveats.push(
+            "Authentication is on: pass --user and the password of a user with the role root.".to_owned(),
+        );
     }
     let members = answers.iter().map(|answer| answer.member_count).max().unwrap_or(0);
     if answers.len() < members {
@@ -135,6 +146,7 @@ mod tests {
             member: Some(Member { id, ..Member::default() }),
             findings: status.clone().map(|_| vec![lost_quorum]),
             status,
+            is_denied: false,
             leader_name: None,
             geo: None,
             details: None,

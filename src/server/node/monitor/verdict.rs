@@ -159,9 +159,11 @@ impl Logged {
         let mut lines = Vec::new();
         let mut numbers = BTreeMap::new();
         for finding in findings {
-            let number = numbers.entry((finding.name.clone(), finding.subject.clone())).or_insert(0);
+            // A new member gets its name later, and is still the same subject.
+            let subject = finding.member_id.map_or_else(|| finding.subject.clone(), |id| id.to_string());
+            let number = numbers.entry((finding.name.clone(), subject.clone())).or_insert(0);
             *number += 1;
-            let key = (finding.name.clone(), finding.subject.clone(), *number);
+            let key = (finding.name.clone(), subject, *number);
             let severity = Severity::named(&finding.severity);
             match self.0.get_mut(&key) {
                 // A new remedy means that the member has learned more about the cause.
