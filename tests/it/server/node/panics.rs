@@ -137,7 +137,7 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for Killer {
 }
 
 /// The flags of a member that has every kind of thread.
-fn flags<'a>(clients: &'a str, peers: &'a str) -> [(&'static str, &'a str); 9] {
+fn flags<'a>(clients: &'a str, peers: &'a str) -> [(&'static str, &'a str); 10] {
     [
         ("listen-client-urls", clients),
         ("initial-advertise-peer-urls", peers),
@@ -148,6 +148,7 @@ fn flags<'a>(clients: &'a str, peers: &'a str) -> [(&'static str, &'a str); 9] {
         ("peer-cert-file", "certs/a.crt"),
         ("peer-key-file", "certs/a.key"),
         ("peer-trusted-ca-file", "certs/ca.crt"),
+        ("geo-trusted-ca-file", "certs/ca.crt"),
     ]
 }
 
