@@ -150,11 +150,9 @@ impl Pod {
                 );
                 plan.forbid_bootstrap();
             }
-            // An empty cluster would displace the real one, so the kubelet must try again.
-            Err(ApiError::Unavailable(error)) => {
-                return Err(io::Error::other(format!(
-                    "cannot check whether other volumes hold a cluster: {error}"
-                )));
+            // A seed that does not run may hold the cluster, so this pod must not do without it.
+            Err(error @ ApiError::Unavailable(_)) => {
+                tracing::warn!("cannot read the volumes' claims, so a bootstrap needs all seeds: {error}");
             }
             // The role of an earlier release may not read claims.
             Err(error) => {
