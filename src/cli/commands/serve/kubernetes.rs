@@ -65,6 +65,9 @@ pub(super) enum ApiError {
     /// The object or the permission is gone, as after an uninstall.
     #[error("the API server answered {0}: the pod's service account must be able to get {1}")]
     Denied(StatusCode, &'static str),
+    /// The answer is complete, and is not the object. Asking again would not change that.
+    #[error("{0}")]
+    Malformed(String),
     #[error(transparent)]
     Unavailable(#[from] io::Error),
 }
@@ -122,7 +125,7 @@ impl ApiServer {
         match status.as_u16() {
             // The error may quote the answer, so it is cut.
             200 => serde_json::from_slice(&body)
-                .map_err(|error| io::Error::other(format!("{:.300}", error.to_string())).into()),
+                .map_err(|error| ApiError::Malformed(format!("{:.300}", error.to_string()))),
             401 | 403 | 404 => Err(ApiError::Denied(status, resource)),
             _ => Err(io::Error::other(format!("the API server answered {status}")).into()),
         }

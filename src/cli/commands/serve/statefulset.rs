@@ -154,7 +154,7 @@ impl Pod {
             Err(error @ ApiError::Unavailable(_)) => {
                 tracing::warn!("cannot read the volumes' claims, so a bootstrap needs all seeds: {error}");
             }
-            // The role of an earlier release may not read claims.
+            // These errors last, and must not rule out a small cluster. The role of an earlier release may not read claims.
             Err(error) => {
                 tracing::warn!("cannot check whether other volumes hold a cluster: {error}");
                 plan.limit_seeds(seeds);
@@ -333,7 +333,8 @@ impl Pod {
                     );
                     was_surplus = true;
                 }
-                Err(ApiError::Unavailable(_)) if was_surplus || Instant::now() < deadline => {}
+                Err(ApiError::Unavailable(_) | ApiError::Malformed(_))
+                    if was_surplus || Instant::now() < deadline => {}
                 Err(error) => {
                     tracing::warn!(
                         "cannot read the scale of {}, so this pod stops as a member: {error}",
