@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::PATIENCE;
-use super::judge::{NOTICE_BOUND, UNIT};
+use super::checker::{NOTICE_BOUND, UNIT};
 use crate::lab::torture::error::Error;
 use crate::lab::torture::members::Members;
 use crate::lab::torture::nemesis::{CUT, Nemesis};

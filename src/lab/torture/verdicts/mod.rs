@@ -1,9 +1,9 @@
 //! Checks the [property](crate::core::health#property) of the members' verdicts, in every kind of run.
 //!
 //! Each member gets two polite clients, a poll of its verdict, and a pulse that shows its pauses and restarts. The
-//! [`judge`] compares them. After the last fault, every member must become healthy.
+//! [`checker`] compares them. After the last fault, every member must become healthy.
 
-mod judge;
+mod checker;
 mod long_outage;
 
 use std::io;
@@ -16,8 +16,8 @@ use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
 use tonic::transport::Channel;
 
-pub(crate) use self::judge::VerdictActivity;
-use self::judge::{Client, Judge, UNIT};
+pub(crate) use self::checker::VerdictActivity;
+use self::checker::{Checker, Client, UNIT};
 use super::checker::Finding;
 use super::history::Recorder;
 use super::members::Members;
@@ -53,7 +53,7 @@ struct Target {
     /// Its name in a finding.
     label: String,
     recorder: Recorder,
-    judge: Mutex<Judge>,
+    checker: Mutex<Checker>,
 }
 
 /// Watches the verdicts of all members until it is dropped.
@@ -77,7 +77,7 @@ impl Verdicts {
             let address = slot.client_address.clone();
             let label = format!("member {number} at {address}");
             let target =
-                Arc::new(Target { address, label, recorder: recorder.clone(), judge: Mutex::default() });
+                Arc::new(Target { address, label, recorder: recorder.clone(), checker: Mutex::default() });
             clients.spawn(Arc::clone(&target).repeat_calls(Client::Writer));
             clients.spawn(Arc::clone(&target).repeat_calls(Client::Reader));
             polls.spawn(Arc::clone(&target).repeat_polls());
@@ -90,15 +90,15 @@ impl Verdicts {
     /// Stops the polite clients. Their writes add log entries, so this must precede a comparison of the members.
     pub(super) async fn stop_clients(&mut self) {
         self.clients.shutdown().await;
-        self.targets.iter().for_each(|target| target.judge().end_calls());
+        self.targets.iter().for_each(|target| target.checker().end_calls());
     }
 
     /// Adds to a run what the polite clients have seen, and the first false verdict of each member.
     pub(super) fn finish(self, run: &mut Run) {
         for target in &self.targets {
-            let judge = target.judge();
-            run.verdicts.add(judge.activity);
-            if let Some(violation) = &judge.violation {
+            let checker = target.checker();
+            run.verdicts.add(checker.activity);
+            if let Some(violation) = &checker.violation {
                 let detail = format!("{}: {violation}", target.label);
                 run.findings.push(Finding::new("a member looks healthy while its clients fail", detail));
             }
@@ -107,8 +107,8 @@ impl Verdicts {
 }
 
 impl Target {
-    fn judge(&self) -> MutexGuard<'_, Judge> {
-        self.judge.lock().expect("no holder of the lock panics")
+    fn checker(&self) -> MutexGuard<'_, Checker> {
+        self.checker.lock().expect("no holder of the lock panics")
     }
 
     /// Repeats a call until it succeeds, and then takes the next key. In a sharded cluster the keys reach most groups.
@@ -126,7 +126,7 @@ impl Target {
             let answer = within(PATIENCE, execute(channel.clone(), &call)).await;
             number += usize::from(answer.is_ok());
             let result = answer.map(drop).map_err(|status| status.message().to_owned());
-            self.judge().take_call(client, began, self.recorder.now(), result);
+            self.checker().take_call(client, began, self.recorder.now(), result);
             sleep(PAUSE).await;
         }
     }
@@ -136,18 +136,18 @@ impl Target {
         loop {
             let asked_at = self.recorder.now();
             if let Ok(Some(verdict)) = poll(channel.clone()).await {
-                self.judge().take_verdict(asked_at, self.recorder.now(), &verdict);
+                self.checker().take_verdict(asked_at, self.recorder.now(), &verdict);
             }
             sleep(PAUSE).await;
         }
     }
 
-    /// The pulse needs nothing of the member but a running process. A member whose verdict is merely slow is still judged.
+    /// The pulse needs nothing of the member but a running process. A member whose verdict is merely slow is still checked.
     async fn repeat_pulses(self: Arc<Self>) {
         loop {
             // The error only says that the process has ended, or has not started.
             self.pulse_process().await.ok();
-            self.judge().start_over();
+            self.checker().start_over();
             sleep(PAUSE).await;
         }
     }
@@ -159,7 +159,7 @@ impl Target {
         loop {
             let sent_at = self.recorder.now();
             timeout(POLL_TIMEOUT, connection.get("/version", PULSE_BYTES_MAX)).await??;
-            self.judge().take_pulse(sent_at, self.recorder.now());
+            self.checker().take_pulse(sent_at, self.recorder.now());
             sleep(PAUSE).await;
         }
     }

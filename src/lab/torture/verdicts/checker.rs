@@ -91,14 +91,14 @@ impl Contact {
 }
 
 #[derive(Default)]
-pub(super) struct Judge {
+pub(super) struct Checker {
     contact: Option<Contact>,
     pub(super) activity: VerdictActivity,
     /// The first violation.
     pub(super) violation: Option<String>,
 }
 
-impl Judge {
+impl Checker {
     /// The member has answered a pulse, on the same connection as the previous one.
     pub(super) fn take_pulse(&mut self, sent_at: Duration, now: Duration) {
         // After a longer gap either the member or its clients have stood still, so the bound counts anew.
@@ -198,28 +198,28 @@ mod tests {
 
     const STEP: Duration = Duration::from_millis(500);
 
-    /// Runs a judge through steps of half a second. In each, the writer fails and the member gives this verdict.
-    fn fail(judge: &mut Judge, steps: Range<u32>, verdict: &str) {
-        run(judge, steps, Err("no leader".to_owned()), verdict);
+    /// Runs a checker through steps of half a second. In each, the writer fails and the member gives this verdict.
+    fn fail(checker: &mut Checker, steps: Range<u32>, verdict: &str) {
+        run(checker, steps, Err("no leader".to_owned()), verdict);
     }
 
-    fn run(judge: &mut Judge, steps: Range<u32>, write: Result<(), String>, verdict: &str) {
+    fn run(checker: &mut Checker, steps: Range<u32>, write: Result<(), String>, verdict: &str) {
         for now in steps.map(|step| STEP * step) {
-            judge.take_pulse(now, now);
-            judge.take_call(Client::Writer, now, now, write.clone());
-            judge.take_call(Client::Reader, now, now, Ok(()));
-            judge.take_verdict(now, now, &Verdict { name: verdict.to_owned(), findings: Vec::new() });
+            checker.take_pulse(now, now);
+            checker.take_call(Client::Writer, now, now, write.clone());
+            checker.take_call(Client::Reader, now, now, Ok(()));
+            checker.take_verdict(now, now, &Verdict { name: verdict.to_owned(), findings: Vec::new() });
         }
     }
 
     #[test]
     fn a_verdict_that_stays_green_is_a_violation() {
         for verdict in ["healthy", "warning"] {
-            let mut judge = Judge::default();
-            fail(&mut judge, 0..15, verdict);
-            assert_eq!(judge.violation, None);
-            fail(&mut judge, 15..16, verdict);
-            let violation = judge.violation.expect("the bound has passed");
+            let mut checker = Checker::default();
+            fail(&mut checker, 0..15, verdict);
+            assert_eq!(checker.violation, None);
+            fail(&mut checker, 15..16, verdict);
+            let violation = checker.violation.expect("the bound has passed");
             assert!(
                 violation.contains("every write of a polite client had failed for 7000 ms"),
                 "{violation}"
@@ -229,53 +229,53 @@ mod tests {
 
     #[test]
     fn a_verdict_that_turns_green_too_early_is_a_violation() {
-        let mut judge = Judge::default();
-        fail(&mut judge, 0..20, "degraded");
-        fail(&mut judge, 20..21, "healthy");
-        fail(&mut judge, 21..22, "degraded");
-        assert!(judge.violation.is_some());
+        let mut checker = Checker::default();
+        fail(&mut checker, 0..20, "degraded");
+        fail(&mut checker, 20..21, "healthy");
+        fail(&mut checker, 21..22, "degraded");
+        assert!(checker.violation.is_some());
     }
 
     #[test]
     fn a_true_verdict_is_timed() {
-        let mut judge = Judge::default();
-        fail(&mut judge, 0..7, "healthy");
-        fail(&mut judge, 7..20, "unavailable");
-        run(&mut judge, 20..24, Ok(()), "unavailable");
-        run(&mut judge, 24..25, Ok(()), "healthy");
+        let mut checker = Checker::default();
+        fail(&mut checker, 0..7, "healthy");
+        fail(&mut checker, 7..20, "unavailable");
+        run(&mut checker, 20..24, Ok(()), "unavailable");
+        run(&mut checker, 24..25, Ok(()), "healthy");
         let expected =
             VerdictActivity { polls: 25, outages: 1, long_outages: 1, notice_ms: 3000, recovery_ms: 2000 };
-        assert_eq!((judge.violation, judge.activity), (None, expected));
+        assert_eq!((checker.violation, checker.activity), (None, expected));
     }
 
     #[test]
     fn a_pause_or_a_restart_starts_the_bound_anew() {
         for is_restart in [false, true] {
-            let mut judge = Judge::default();
-            fail(&mut judge, 0..20, "unavailable");
+            let mut checker = Checker::default();
+            fail(&mut checker, 0..20, "unavailable");
             // The poll is answered before the pulse shows what has happened.
             let resumed = if is_restart { 20 } else { 22 };
             let healthy = Verdict { name: "healthy".to_owned(), findings: Vec::new() };
-            judge.take_verdict(STEP * 20, STEP * resumed, &healthy);
+            checker.take_verdict(STEP * 20, STEP * resumed, &healthy);
             if is_restart {
-                judge.start_over();
+                checker.start_over();
             }
-            fail(&mut judge, resumed..resumed + 15, "healthy");
-            assert_eq!(judge.violation, None);
-            fail(&mut judge, resumed + 15..resumed + 16, "healthy");
-            assert!(judge.violation.is_some());
+            fail(&mut checker, resumed..resumed + 15, "healthy");
+            assert_eq!(checker.violation, None);
+            fail(&mut checker, resumed + 15..resumed + 16, "healthy");
+            assert!(checker.violation.is_some());
         }
     }
 
     #[test]
     fn a_slow_poll_counts_from_its_start() {
         let violates = |asked_step| {
-            let mut judge = Judge::default();
-            fail(&mut judge, 0..30, "unavailable");
+            let mut checker = Checker::default();
+            fail(&mut checker, 0..30, "unavailable");
             let healthy = Verdict { name: "healthy".to_owned(), findings: Vec::new() };
-            judge.take_verdict(STEP * asked_step, STEP * 29, &healthy);
-            judge.take_pulse(STEP * 30, STEP * 30);
-            judge.violation.is_some()
+            checker.take_verdict(STEP * asked_step, STEP * 29, &healthy);
+            checker.take_pulse(STEP * 30, STEP * 30);
+            checker.violation.is_some()
         };
         assert_eq!([violates(13), violates(14)], [false, true]);
     }
