@@ -162,7 +162,7 @@ pub fn check_certificate(certificate: &Certificate, subject: Subject) -> Option<
     } else {
         return None;
     };
-    // An expired list refuses nobody, and a bundle of CAs often has some that are no longer used.
+    // An expired list causes no refused connection, and a bundle of CAs often has some that are no longer used.
     let severity =
         if *is_revocation_list || *has_alternative { Severity::Warning } else { problem.severity() };
     Some(Finding::new(problem, subject, reason, remedy).with_severity(severity))

@@ -90,7 +90,8 @@ fn check_leader(observations: &Observations, trends: &Trends) -> Option<Finding>
         reason += &format!(": this member reaches {reached} of {} voters, quorum is {quorum}", voters.len());
     }
     for (id, peer) in &missing {
-        let cause = peer.connection_failure.as_deref().unwrap_or("it does not take part");
+        let absence = if peer.refusal.is_some() { "it is refused" } else { "it does not answer" };
+        let cause = peer.connection_failure.as_deref().unwrap_or(absence);
         reason += &format!("; member {}: {cause}", observations.label(**id));
     }
 
