@@ -13,11 +13,10 @@ use super::super::Node;
 use super::super::collector::Collector;
 use super::super::s3_faults::{KEYS, Store};
 use super::odd_grpc::Proxy;
+use super::pods::{Kubernetes, ONE_REPLICA};
 use super::{Etcd, Journal, Odd, assert_unharmed, odd_http, pair, post, put, traced_member};
 use crate::kit::generated::{rounds, seed};
-use crate::kit::{
-    Process, Purpose, Scratch, delay, eventually, free_address, get, make_certificates, output, printed,
-};
+use crate::kit::{Process, Purpose, Scratch, delay, eventually, free_address, get, output, printed};
 
 /// Runs `count` rounds at once, and repeats that as often as `DKV_ROUNDS` says. Each has its own seed and directory.
 fn in_rounds(name: &str, count: u64, round: impl Fn(u64, &Scratch, &Odd) + Sync) {
@@ -86,22 +85,13 @@ fn no_answer_of_s3_harms_a_member() {
 #[ignore = "gate"]
 fn no_answer_of_kubernetes_harms_a_member() {
     in_rounds("kubernetes", 4, |_, scratch, odd| {
-        make_certificates(scratch.path());
-        let account = scratch.join("certs");
-        for name in ["token", "namespace"] {
-            fs::write(account.join(name), "default").expect("the directory is writable");
-        }
-        let scale = r#"{"kind":"Scale","spec":{"replicas":1},"status":{"replicas":1}}"#;
-        let port = odd_http::serve_over_tls(&account, scale, odd).to_string();
-        let variables = [("KUBERNETES_SERVICE_HOST", "127.0.0.1"), ("KUBERNETES_SERVICE_PORT", &*port)];
+        let api = Kubernetes::start(scratch.path(), (200, ONE_REPLICA), odd);
         let peer = free_address();
-        let flags = format!(
-            "--name dkv-0 --statefulset-account certs --initial-advertise-peer-urls {peer} --join {peer} \
-             --bootstrap-expect 1"
-        );
         // The first answer comes before the member starts.
         odd.set_permille(1000);
-        let mut node = Node::launch(scratch.path(), "data", &flags, &variables);
+        let flags =
+            format!("--name dkv-0 --initial-advertise-peer-urls {peer} --join {peer} --bootstrap-expect 1");
+        let mut node = api.launch_pod("data", &flags);
         node.await_ready();
         write_during(&mut node, odd, 5);
         assert_unharmed(node);

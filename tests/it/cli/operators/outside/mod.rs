@@ -5,11 +5,13 @@
 //! | `odd_http`, `odd_grpc` | servers and proxies on loopback that spoil answers |
 //! | `generated_answers` | seeded odd answers of each service |
 //! | `known_answers` | answers that have stopped a member |
+//! | `pods` | a stand-in for Kubernetes' API, and how a pod starts on its answers |
 
 mod generated_answers;
 mod known_answers;
 mod odd_grpc;
 mod odd_http;
+mod pods;
 
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard};

@@ -235,8 +235,13 @@ pub(super) fn proxy(url: &str, odd: &Odd) -> String {
     format!("http://127.0.0.1:{port}")
 }
 
-/// Starts a server with the certificate `a` of this directory, whose correct answer is always `body`. Returns its port.
-pub(super) fn serve_over_tls(certificates: &Path, body: &str, odd: &Odd) -> u16 {
+/// Starts a server with the certificate `a` of this directory, and returns its port. `respond` gives the status and the
+/// body of the correct answer to a request.
+pub(super) fn serve_over_tls(
+    certificates: &Path,
+    respond: impl Fn(&str) -> (u16, &'static str) + Clone + Send + 'static,
+    odd: &Odd,
+) -> u16 {
     let certificate = CertificateDer::from_pem_file(certificates.join("a.crt")).expect("the file is PEM");
     let key = PrivateKeyDer::from_pem_file(certificates.join("a.key")).expect("the file is PEM");
     #[expect(deprecated, reason = "the replacement needs build tools beyond a compiler")]
@@ -244,12 +249,13 @@ pub(super) fn serve_over_tls(certificates: &Path, body: &str, odd: &Odd) -> u16 
     let builder = builder.with_safe_default_protocol_versions().expect("the provider has those versions");
     let config = builder.with_no_client_auth().with_single_cert(vec![certificate], key);
     let config = Arc::new(config.expect("the key belongs to the certificate"));
-    let correct = format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{body}", body.len());
     let odd = odd.clone();
     listen(move |socket| {
         let connection = ServerConnection::new(Arc::clone(&config)).map_err(io::Error::other)?;
         let mut client = StreamOwned::new(connection, socket);
         let request = read_request(&mut client)?;
+        let (status, body) = respond(&String::from_utf8_lossy(&request));
+        let correct = format!("HTTP/1.1 {status} X\r\ncontent-length: {}\r\n\r\n{body}", body.len());
         answer(&mut client, &odd, &request, correct.as_bytes())
     })
 }
