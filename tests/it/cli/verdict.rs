@@ -114,6 +114,37 @@ fn a_rule_that_refuses_is_a_warning_whose_names_need_a_login() {
     assert!(member.prints(&["status", "--user", "root:r"]).contains("the quota of \"/secret"));
 }
 
+/// Starts an etcd of one member, with these URLs for its clients and its peers.
+fn start_etcd(dkv: &Dkv, [clients, peers]: &[String; 2], flags: &[&str]) -> Process {
+    let mut command = program("etcd");
+    command.current_dir(dkv.path("")).args(flags);
+    command.arg("--data-dir").arg(dkv.path("etcd")).args(["--initial-cluster", &format!("default={peers}")]);
+    command.args(["--listen-client-urls", clients, "--advertise-client-urls", clients]);
+    command.args(["--listen-peer-urls", peers, "--initial-advertise-peer-urls", peers]);
+    let etcd = Process::start("etcd", &mut command);
+    eventually("etcd", || dkv.run(&format!("get key --endpoints {clients}")).status.success());
+    etcd
+}
+
+#[test]
+#[ignore = "gate"]
+fn a_full_etcd_makes_a_takeover_unavailable() {
+    if comparable_etcd().is_none() {
+        return;
+    }
+    let dkv = Dkv::new("verdict-full-etcd");
+    let urls = [(); 2].map(|()| format!("http://{}", free_address()));
+    let _etcd = start_etcd(&dkv, &urls, &["--quota-backend-bytes", "300000"]);
+    let (_cluster, member) = single_member("verdict-full-follower", &[]);
+    member.request(&["takeover", "start", "--from", &urls[0]]);
+    eventually("the phase", || page(&member)["takeover"] == "following");
+
+    let value = "v".repeat(100_000);
+    eventually("a refused write", || !member.succeeds(&["put", "key", &value]));
+    let finding = await_everywhere(&member, "stuck-takeover", "unavailable");
+    assert!(finding["remedy"].as_str().is_some_and(|it| it.contains("raise its quota")), "{finding}");
+}
+
 #[test]
 #[ignore = "gate"]
 fn a_takeover_that_serves_no_clients_is_not_healthy() {
@@ -121,30 +152,17 @@ fn a_takeover_that_serves_no_clients_is_not_healthy() {
         return;
     }
     let dkv = Dkv::new("verdict-takeover");
-    let [clients, peers] = [(); 2].map(|()| format!("http://{}", free_address()));
-    let start_etcd = || {
-        let mut command = program("etcd");
-        command.current_dir(dkv.path(""));
-        command
-            .arg("--data-dir")
-            .arg(dkv.path("etcd"))
-            .args(["--initial-cluster", &format!("default={peers}")]);
-        command.args(["--listen-client-urls", &clients, "--advertise-client-urls", &clients]);
-        command.args(["--listen-peer-urls", &peers, "--initial-advertise-peer-urls", &peers]);
-        let etcd = Process::start("etcd", &mut command);
-        eventually("etcd", || dkv.run(&format!("get key --endpoints {clients}")).status.success());
-        etcd
-    };
-    let etcd = start_etcd();
+    let urls = [(); 2].map(|()| format!("http://{}", free_address()));
+    let etcd = start_etcd(&dkv, &urls, &[]);
     let (_cluster, member) = single_member("verdict-follower", &[]);
-    member.request(&["takeover", "start", "--from", &clients]);
+    member.request(&["takeover", "start", "--from", &urls[0]]);
     eventually("the phase", || page(&member)["takeover"] == "following");
     await_healthy(&member);
     assert!(member.prints(&["status"]).contains("the cluster follows etcd"));
 
     drop(etcd);
     await_everywhere(&member, "stuck-takeover", "unavailable");
-    let _etcd = start_etcd();
+    let _etcd = start_etcd(&dkv, &urls, &[]);
     await_healthy(&member);
     member.request(&["takeover", "abort"]);
     await_everywhere(&member, "aborted-takeover", "unavailable");
