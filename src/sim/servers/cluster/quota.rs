@@ -25,6 +25,15 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
         quota.decide(view.usage(), view.position().revision, || meta(view).compacted)
     }
 
+    /// Whether a running member has not joined, and its quota leaves the store too little room.
+    pub(in crate::sim::servers) fn is_too_small_to_join(&self, id: NodeId) -> bool {
+        let Some(process) = self.process(id) else { return false };
+        let usage = process.view().usage();
+        let is_joining = process.apply.roster().pending_quota_bytes(id).is_some();
+        // This bound is independent of the shipped rule, and only a little above it.
+        is_joining && process.quota.own_bytes <= usage.total_bytes() + usage.history_bytes / 4 + 1
+    }
+
     /// Changes what a running member advertises, as a change of its memory limit does.
     pub(in crate::sim::servers) fn resize(&mut self, at: NodeId, capacity: Capacity) {
         self.settings_mut().capacities.insert(at, capacity);

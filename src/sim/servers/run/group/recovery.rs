@@ -96,9 +96,13 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
     /// Waits until the cluster is quiescent, and has been for this many heartbeat intervals.
     pub(super) fn await_quiescence(&mut self, heartbeats: u64) {
         let mut quiet = 0;
-        for _ in 0..RECOVERY_HEARTBEATS_MAX {
+        for waited in 0..RECOVERY_HEARTBEATS_MAX {
             if self.has(Feature::Upgrades) {
                 self.upgrade_stopped();
+            }
+            // Such a member rightly waits for ever. The operator acts late, because the store may still shrink.
+            if waited == RECOVERY_HEARTBEATS_MAX / 2 {
+                self.enlarge_newcomers();
             }
             quiet = if self.cluster.unrest().is_none() { quiet + 1 } else { 0 };
             if quiet > heartbeats || self.journal.has_failed() {

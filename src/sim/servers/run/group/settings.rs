@@ -46,6 +46,17 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
         }
     }
 
+    /// Restarts the new members that cannot hold the store, with the latest flags. Their finding tells an operator to.
+    pub(super) fn enlarge_newcomers(&mut self) {
+        for id in self.cluster.members().collect::<Vec<_>>() {
+            if self.cluster.is_too_small_to_join(id) {
+                self.trace(format_args!("{id} cannot hold the store, and gets the latest quota"));
+                self.crash(id);
+                self.start(id);
+            }
+        }
+    }
+
     /// Restarts all members with the latest flags. The checks of a healthy group read those, and need space to write.
     pub(super) fn align_settings(&mut self) {
         if core::mem::take(&mut self.is_reconfigured) {
