@@ -459,6 +459,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             self.follow_read_lease(out);
             self.follow_leadership(out);
             self.follow_lags(out);
+            let purged = self.node().log().purged();
             self.repeat_read_under_new_leader(out);
             self.follow_suspects(out);
             self.follow_leader_region(out);
@@ -474,7 +475,9 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             // The steps above only queue their requests. Reads come last, so that the batch has all that are queued.
             let has_dispatched = self.dispatch(out);
             let has_begun_read = self.begin_read(out);
-            if !has_dispatched && !has_begun_read {
+            // Purged entries no longer count as a voter's lag, so a write that waits may have room now.
+            let may_have_room = self.node().log().purged() != purged && self.holds_writes_for_lag();
+            if !has_dispatched && !has_begun_read && !may_have_room {
                 break;
             }
         }

@@ -306,3 +306,34 @@ fn a_leader_rarely_holds_commits_that_no_append_follows() {
     });
     assert_eq!(Vec::from_iter(held), [0, 1, 3, 12, 29, 46]);
 }
+
+/// The host once noticed the room only at its next input.
+#[test]
+fn a_write_that_waits_for_a_voter_passes_when_the_log_is_purged() {
+    let mut settings = Settings::new(3);
+    settings.thresholds.window_bytes_min = 1000;
+    // The leader keeps no entries for the third voter.
+    settings.snapshots.keep_entries = 0;
+    settings.thresholds.withheld_log_bytes = 0;
+    let mut cluster = Servers::new(settings, ReferenceEngine::default(), 1);
+    drain(&mut cluster, |_| false);
+    let reaches_third = |action: &Action| *action == Action::Deliver((LEADER, NodeId(3)), 0);
+    let waits = |ticket: &Ticket| {
+        cluster.perform(Action::Call(LEADER, *ticket, Call::Write));
+        drain(&mut cluster, reaches_third);
+        cluster.take_replies().is_empty()
+    };
+    let waiting = (1..20).find(waits).expect("the third voter reaches its bound");
+
+    cluster.perform(Action::Call(LEADER, waiting + 1, Call::Defragment));
+    let purged_and_last = |cluster: &Servers| {
+        let log = cluster.host(LEADER).expect("it runs").replica().node().log();
+        (log.purged().index, log.last().index)
+    };
+    let (purged, last) = purged_and_last(&cluster);
+    while purged_and_last(&cluster).0 == purged {
+        let (id, worker) = cluster.busy_workers().next().expect("the defragmentation has work left");
+        cluster.perform(Action::Work(id, worker));
+    }
+    assert_eq!((purged_and_last(&cluster).1, cluster.violation()), (last.next(), None));
+}
