@@ -85,7 +85,7 @@ fn no_answer_of_s3_harms_a_member() {
 #[ignore = "gate"]
 fn no_answer_of_kubernetes_harms_a_member() {
     in_rounds("kubernetes", 4, |_, scratch, odd| {
-        let api = Kubernetes::start(scratch.path(), (200, ONE_REPLICA), odd);
+        let api = Kubernetes::start(scratch.path(), 200, ONE_REPLICA, odd);
         let peer = free_address();
         // The first answer comes before the member starts.
         odd.set_permille(1000);

@@ -16,15 +16,15 @@ pub(super) struct Kubernetes {
 }
 
 impl Kubernetes {
-    /// `claims` is the status and the body of each answer about a claim.
-    pub(super) fn start(directory: &Path, claims: (u16, &'static str), odd: &Odd) -> Kubernetes {
+    /// Each answer about a claim has this status and this body.
+    pub(super) fn start(directory: &Path, status: u16, body: &'static str, odd: &Odd) -> Kubernetes {
         make_certificates(directory);
         let account = directory.join("certs");
         for name in ["token", "namespace"] {
             fs::write(account.join(name), "default").expect("the directory is writable");
         }
         let respond = move |request: &str| {
-            if request.contains("/persistentvolumeclaims/") { claims } else { (200, ONE_REPLICA) }
+            if request.contains("/persistentvolumeclaims/") { (status, body) } else { (200, ONE_REPLICA) }
         };
         let port = odd_http::serve_over_tls(&account, respond, odd).to_string();
         Kubernetes { directory: directory.to_owned(), port }
@@ -37,8 +37,8 @@ impl Kubernetes {
 }
 
 /// Starts the first of three seeds on a new volume. The other two do not run.
-fn first_pod(scratch: &Scratch, claims: (u16, &'static str)) -> Node {
-    let api = Kubernetes::start(scratch.path(), claims, &Odd::new(0));
+fn first_pod(scratch: &Scratch, status: u16, body: &'static str) -> Node {
+    let api = Kubernetes::start(scratch.path(), status, body, &Odd::new(0));
     let seeds = [(); 3].map(|()| free_address());
     let join = format!("--join {} --bootstrap-expect 3", seeds.join(","));
     api.launch_pod("data", &format!("--name dkv-0 --initial-advertise-peer-urls {} {join}", seeds[0]))
@@ -47,7 +47,7 @@ fn first_pod(scratch: &Scratch, claims: (u16, &'static str)) -> Node {
 #[test]
 fn a_pod_creates_no_cluster_alone_while_a_read_of_the_claims_fails() {
     let scratch = Scratch::in_memory("claims-unavailable");
-    let mut pod = first_pod(&scratch, (503, ""));
+    let mut pod = first_pod(&scratch, 503, "");
     pod.logs(&["cannot read the volumes' claims", "503"]);
     // The kubelet starts it again, and it then repeats the read.
     assert_eq!(pod.process.wait().code(), Some(1));
@@ -56,9 +56,9 @@ fn a_pod_creates_no_cluster_alone_while_a_read_of_the_claims_fails() {
 
 #[test]
 fn an_error_about_the_claims_that_lasts_does_not_prevent_a_small_cluster() {
-    for claims in [(403, ""), (200, "{}")] {
-        let scratch = Scratch::in_memory(&format!("claims-{}", claims.0));
-        let pod = first_pod(&scratch, claims);
+    for (status, body) in [(403, ""), (200, "{}")] {
+        let scratch = Scratch::in_memory(&format!("claims-{status}"));
+        let pod = first_pod(&scratch, status, body);
         pod.await_ready();
         pod.logs(&["cannot check whether other volumes hold a cluster"]);
     }
@@ -78,7 +78,7 @@ fn the_data_of_its_removed_member_does_not_keep_a_pod_from_joining() {
     }
 
     // With one replica, a pod of the same StatefulSet would leave at once.
-    let api = Kubernetes::start(scratch.path(), (404, ""), &Odd::new(0));
+    let api = Kubernetes::start(scratch.path(), 404, "", &Odd::new(0));
     let flags = format!("--name other-0 --initial-advertise-peer-urls {} --join {seed}", free_address());
     let data = disk.join("data").display().to_string();
     // That is enough for the files of an empty log.
