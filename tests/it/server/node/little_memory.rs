@@ -73,7 +73,8 @@ async fn the_smallest_quota_stops_puts_at_every_member() {
     assert!(large.doctor().contains("but a smaller member allows only 3.8 MiB"), "{}", large.doctor());
     let statuses = parse(&large.request(&["status", "--cluster", "--json"]));
     assert_eq!([0, 1, 2].map(|at| statuses[at]["quota_bytes"].as_u64()), [Some(4_000_000); 3]);
-    assert_eq!(parse(&large.get("/status").text())["usage"]["quota_bytes"], 4_000_000);
+    // The usage is a periodic sample, which may be older than the smaller member.
+    eventually("the sample", || parse(&large.get("/status").text())["usage"]["quota_bytes"] == 4_000_000);
 
     // The refusals go on while the small member is down, so the others must explain them.
     drop(small);
