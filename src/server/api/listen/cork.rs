@@ -67,8 +67,12 @@ struct Buffered {
     peeked: Vec<u8>,
     /// How much more this turn may read.
     turn_bytes: usize,
+    /// Whether this turn is one of the short ones.
+    is_turn_short: bool,
     /// Whether this turn has wanted more.
     is_cut_short: bool,
+    /// Whether the member was crowded when the connection last queued for the ticket.
+    has_queued_in_crowd: bool,
     last_read: Instant,
     has_timed_out: bool,
     /// Whether the connection has closed itself, to free its memory.
@@ -112,7 +116,7 @@ impl Buffered {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         // An exact limit needs zeroed bytes, so an ordinary turn may end a little late instead.
-        if !self.buffers.is_crowded() {
+        if !self.is_turn_short {
             return Pin::new(&mut self.stream).poll_read(context, buffer);
         }
         let mut part = ReadBuf::new(buffer.initialize_unfilled_to(self.turn_bytes.min(buffer.remaining())));
@@ -124,7 +128,10 @@ impl Buffered {
 
     fn begin_turn(&mut self, has_ticket: bool, is_queued: bool) {
         self.is_cut_short = false;
-        self.turn_bytes = match self.buffers.is_crowded() {
+        // A member works off its calls while the connections wait, and then seems uncrowded. The rest of the burst is
+        // still in their sockets.
+        self.is_turn_short = self.buffers.is_crowded() || (has_ticket && self.has_queued_in_crowd);
+        self.turn_bytes = match self.is_turn_short {
             _ if is_queued => 0,
             false => TURN_BYTES,
             true if has_ticket => TICKET_TURN_BYTES,
@@ -171,7 +178,9 @@ impl Corked {
             is_http1: None,
             peeked: Vec::new(),
             turn_bytes: TURN_BYTES,
+            is_turn_short: false,
             is_cut_short: false,
+            has_queued_in_crowd: false,
             last_read: Instant::now(),
             has_timed_out: false,
             has_shed: false,
@@ -227,11 +236,15 @@ impl Corked {
 
             let polled = connection.as_mut().poll(context).map(Some);
             let mut buffered = self.lock();
-            if buffered.is_cut_short && queued.is_none() {
+            let must_queue = buffered.is_cut_short && queued.is_none();
+            if must_queue {
                 queued = Some(queue_for_ticket());
-                // The other ready connections must find the ticket taken, or none would wait. It is kept only until the
-                // poll that this wakes, so a connection that no longer reads cannot hold up the others.
-                used_ticket = ticket;
+                buffered.has_queued_in_crowd = buffered.buffers.is_crowded();
+            }
+            // The other ready connections must find the ticket taken, or none would wait. It is kept only until the
+            // poll that this wakes, so a connection that no longer reads cannot hold up the others.
+            used_ticket = ticket;
+            if must_queue || used_ticket.is_some() {
                 context.waker().wake_by_ref();
             }
             let has_failed = matches!(buffered.poll_send(context), Poll::Ready(Err(_)));
@@ -303,6 +316,7 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     use tokio::io::{AsyncWriteExt, duplex};
+    use tokio::task::{JoinHandle, yield_now};
 
     use super::*;
     use crate::server::api::grpc::buffers::Crowd;
@@ -327,42 +341,89 @@ mod tests {
         assert_eq!(corked.lock().buffer.capacity(), 0);
     }
 
-    #[tokio::test]
-    async fn at_a_crowded_member_a_small_read_does_not_wait_for_all_busy_connections() {
-        let crowd = Arc::new(Crowd { is_crowded: true.into(), ..Crowd::default() });
-        let total = Arc::new(AtomicUsize::new(0));
-        let read_all = |sent: usize| {
+    /// The connections of a member that is crowded at first.
+    struct Readers {
+        crowd: Arc<Crowd>,
+        total: AtomicUsize,
+    }
+
+    impl Readers {
+        fn new() -> Arc<Readers> {
+            let crowd = Arc::new(Crowd { is_crowded: true.into(), ..Crowd::default() });
+            Arc::new(Readers { crowd, total: AtomicUsize::new(0) })
+        }
+
+        /// The bytes that all connections have read.
+        fn total(&self) -> usize {
+            self.total.load(Ordering::Relaxed)
+        }
+
+        /// Starts a connection that reads so many bytes. It returns the total at the time of its last read.
+        fn read(self: &Arc<Readers>, sent: usize) -> JoinHandle<usize> {
             let (near, mut far) = duplex(sent);
-            let corked = Corked::new(Box::new(near), Arc::new(Buffers::new(Arc::clone(&crowd))));
-            let total = Arc::clone(&total);
+            let corked = Corked::new(Box::new(near), Arc::new(Buffers::new(Arc::clone(&self.crowd))));
+            let readers = Arc::clone(self);
             tokio::spawn(async move {
                 far.write_all(&vec![0; sent]).await.expect("the pipe is open");
-                drop(far);
                 let read = async {
                     let mut buffer = vec![0; 1 << 16];
-                    while let count @ 1.. = corked.clone().read(&mut buffer).await.expect("the pipe is open")
-                    {
-                        total.fetch_add(count, Ordering::Relaxed);
+                    let mut unread = sent;
+                    while unread > 0 {
+                        let count = corked.clone().read(&mut buffer).await.expect("the pipe is open");
+                        readers.total.fetch_add(count, Ordering::Relaxed);
+                        unread -= count;
                     }
-                    total.load(Ordering::Relaxed)
+                    let total = readers.total();
+                    // A connection outlives the turn that reads its calls.
+                    yield_now().await;
+                    total
                 };
                 corked.drive(read).await.expect("the pipe is open")
             })
-        };
-        let mut busy = Vec::new();
-        for _ in 0..50 {
-            busy.push(read_all(100_000));
         }
-        while total.load(Ordering::Relaxed) < 100_000 {
-            tokio::task::yield_now().await;
+    }
+
+    #[tokio::test]
+    async fn at_a_crowded_member_a_small_read_does_not_wait_for_all_busy_connections() {
+        let readers = Readers::new();
+        let busy = Vec::from_iter((0..50).map(|_| readers.read(100_000)));
+        while readers.total() < 100_000 {
+            yield_now().await;
         }
-        let before = total.load(Ordering::Relaxed);
-        let after = read_all(30).await.expect("the task ends");
+        let before = readers.total();
+        let after = readers.read(30).await.expect("the task ends");
         assert!(after - before <= 3 * TICKET_TURN_BYTES, "others have read {} bytes first", after - before);
         for task in busy {
             task.await.expect("the task ends");
         }
-        assert_eq!(total.load(Ordering::Relaxed), 50 * 100_000 + 30);
+        assert_eq!(readers.total(), 50 * 100_000 + 30);
+    }
+
+    /// How much 50 connections read between their free turns and a small read that arrives then.
+    async fn bytes_before_a_small_read(sent: usize, stays_crowded: bool) -> usize {
+        let readers = Readers::new();
+        let busy = Vec::from_iter((0..50).map(|_| readers.read(sent)));
+        // Tasks run in the order of their start.
+        let small = tokio::spawn(async move {
+            let before = readers.total();
+            assert_eq!(before, 50 * FREE_TURN_BYTES);
+            readers.crowd.is_crowded.store(stays_crowded, Ordering::Relaxed);
+            readers.read(30).await.expect("the task ends") - 30 - before
+        });
+        for task in busy {
+            task.await.expect("the task ends");
+        }
+        small.await.expect("the task ends")
+    }
+
+    #[tokio::test]
+    async fn connections_that_need_only_one_ticket_take_turns_too() {
+        assert_eq!(bytes_before_a_small_read(3000, true).await, 3000 - FREE_TURN_BYTES);
+    }
+
+    #[tokio::test]
+    async fn a_connection_that_has_queued_in_a_crowd_gets_a_short_turn() {
+        assert_eq!(bytes_before_a_small_read(20_000, false).await, TICKET_TURN_BYTES);
     }
 
     #[tokio::test]
