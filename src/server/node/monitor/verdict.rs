@@ -22,6 +22,9 @@ const LOGGED_END_DELAY: Duration = Duration::from_secs(2);
 /// A finding that lasts is logged again after this time, because logs are rotated.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(86_400);
 
+/// The kinds whose reason lists causes that have no log lines of their own. A semicolon separates the causes.
+const LISTING_CAUSES: [Problem; 2] = [Problem::StalledThread, Problem::FailingReplica];
+
 /// A larger difference between the two clocks means that the wall clock has jumped.
 const DRIFT_MAX: Duration = Duration::from_secs(2);
 
@@ -147,10 +150,25 @@ struct Logged(BTreeMap<(String, String, usize), Entry>);
 
 struct Entry {
     finding: Finding,
-    /// The highest severity that was logged, and when.
+    /// The severity, the reason and the time of the latest line.
     severity: Severity,
+    reason: String,
     logged_at: Instant,
     seen_at: Instant,
+}
+
+impl Entry {
+    /// Whether the finding now says something that the latest line did not.
+    fn misses_news(&self, finding: &Finding) -> bool {
+        let has_worsened = Severity::named(&finding.severity) > self.severity;
+        // A new remedy means that the member has learned more about the cause.
+        let has_new_remedy = finding.remedy != self.finding.remedy;
+        // The reasons of other kinds hold figures, which change all the time.
+        let lists_causes = LISTING_CAUSES.iter().any(|problem| problem.name() == finding.name);
+        let is_new = |cause: &str| !self.reason.contains(cause);
+        let has_new_cause = lists_causes && finding.reason.split("; ").any(is_new);
+        has_worsened || has_new_remedy || has_new_cause
+    }
 }
 
 impl Logged {
@@ -166,12 +184,7 @@ impl Logged {
             let key = (finding.name.clone(), subject, *number);
             let severity = Severity::named(&finding.severity);
             match self.0.get_mut(&key) {
-                // A new remedy means that the member has learned more about the cause.
-                Some(entry)
-                    if severity <= entry.severity
-                        && finding.remedy == entry.finding.remedy
-                        && now - entry.logged_at < REPEAT_INTERVAL =>
-                {
+                Some(entry) if !entry.misses_news(&finding) && now - entry.logged_at < REPEAT_INTERVAL => {
                     entry.finding = finding;
                     entry.seen_at = now;
                 }
@@ -181,7 +194,8 @@ impl Logged {
                         level,
                         format!("{}: {}. {}", finding.heading(), finding.reason, finding.remedy),
                     ));
-                    self.0.insert(key, Entry { finding, severity, logged_at: now, seen_at: now });
+                    let reason = finding.reason.clone();
+                    self.0.insert(key, Entry { finding, severity, reason, logged_at: now, seen_at: now });
                 }
             }
         }
@@ -230,5 +244,23 @@ mod tests {
             let lines = logged.update(findings, start + Duration::from_secs(second));
             assert_eq!(Vec::from_iter(lines.into_iter().map(|(_, line)| line)), expected, "second {second}");
         }
+    }
+
+    #[test]
+    fn a_further_cause_is_logged_and_a_changed_figure_is_not() {
+        let logged_reasons = |problem: Problem, reasons: &[&'static str]| {
+            let mut logged = Logged::default();
+            let is_logged = |reason: &&str| {
+                let name = problem.name().to_owned();
+                let finding = Finding { name, reason: (*reason).to_owned(), ..Finding::default() };
+                !logged.update(vec![finding], Instant::now()).is_empty()
+            };
+            Vec::from_iter(reasons.iter().copied().filter(is_logged))
+        };
+        for problem in LISTING_CAUSES {
+            let reasons = ["apply", "apply", "apply; log", "log", "log; apply", "snapshot"];
+            assert_eq!(logged_reasons(problem, &reasons), ["apply", "apply; log", "snapshot"]);
+        }
+        assert_eq!(logged_reasons(Problem::SlowDisk, &["900 ms", "950 ms"]), ["900 ms"]);
     }
 }

@@ -145,6 +145,10 @@ impl Member {
         status.leader == Some(status.id)
     }
 
+    fn logged(&self) -> String {
+        self.log.lock().expect("the lock is not poisoned").clone()
+    }
+
     async fn await_leader(&self) {
         eventually_async("a leader", async || self.client.read().await.is_ok()).await;
     }
@@ -188,9 +192,9 @@ async fn a_leader_with_a_stalled_thread_resigns_and_fails_its_probes_until_it_re
         let in_probe = if files.is_empty() { "thread has made no progress" } else { &message };
         eventually_async(&message, async || {
             drop(StalledDisk.tolerate(other.put().await));
-            let is_logged = stalled.log.lock().expect("the lock is not poisoned").contains(&message);
+            let log = stalled.logged();
             let probe = stalled.get("/livez").await;
-            if is_logged && probe.contains(in_probe) { Ok(()) } else { Err(probe) }
+            if log.contains(&message) && probe.contains(in_probe) { Ok(()) } else { Err(probe + &log) }
         })
         .await;
         eventually_async("a new leader", async || !stalled.leads()).await;
@@ -205,6 +209,22 @@ async fn a_leader_with_a_stalled_thread_resigns_and_fails_its_probes_until_it_re
 }
 
 #[tokio::test]
+async fn a_thread_that_stalls_after_another_is_logged_too() {
+    let [stalled, other, _] = &cluster().await;
+    for (files, thread) in [("committed", "apply"), ("", "log")] {
+        stalled.switch.set(Some(Fault::Hang(files)));
+        let message = format!("the {thread} thread has made no progress");
+        eventually_async(&message, async || {
+            drop(StalledDisk.tolerate(other.put().await));
+            let log = stalled.logged();
+            if log.contains(&message) { Ok(()) } else { Err(log) }
+        })
+        .await;
+    }
+    stalled.switch.set(None);
+}
+
+#[tokio::test]
 #[ignore = "gate"]
 async fn members_on_slow_disks_serve_and_name_the_cause() {
     let members = &cluster().await;
@@ -213,7 +233,7 @@ async fn members_on_slow_disks_serve_and_name_the_cause() {
     for member in members {
         eventually_async("the warning", async || {
             drop(StalledDisk.tolerate(members[0].put().await));
-            member.log.lock().expect("the lock is not poisoned").contains("syncs of the log take")
+            member.logged().contains("syncs of the log take")
         })
         .await;
         assert!(member.get("/metrics").await.contains("\ndkv_slow_disk 1\n"));
@@ -246,7 +266,7 @@ async fn writes_to_other_files_do_not_hide_a_hung_log() {
     hung.switch.set(Some(Fault::HangExcept("told")));
     let is_reported = async || {
         drop(StalledDisk.tolerate(other.put().await));
-        let log = hung.log.lock().expect("the lock is not poisoned");
+        let log = hung.logged();
         log.rfind("the log thread has made no progress") > log.rfind("stalled thread has ended")
     };
     eventually_async("a reported stall", is_reported).await;
