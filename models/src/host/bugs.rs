@@ -334,6 +334,9 @@ bugs! {
     EarlyPreVoteLost "early-pre-vote-lost"
         "A pre-vote that arrives before its receiver has noticed the crash is not repeated soon."
         in None, breaks [FailoverIsPrompt]
+    SlowSyncEndsStall "slow-sync-ends-stall"
+        "A hung thread counts as recovered after a slow sync of the log, as in release 0.1.3."
+        in None, breaks [AlertsMatch]
 }
 
 impl HostBug {

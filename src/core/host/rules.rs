@@ -76,6 +76,11 @@ pub trait Rules: Clone + Copy + Debug + Default + Eq + Hash {
         4 * sync
     }
 
+    /// Whether a stall lasts until its thread makes progress, even if the allowance has grown meanwhile.
+    fn only_progress_ends_stall() -> bool {
+        true
+    }
+
     /// Whether a voter that takes `delay` for an entry should replace a leader that has been stuck for `stall`.
     fn is_clearly_faster(delay: Duration, stall: Duration) -> bool {
         4 * delay <= stall

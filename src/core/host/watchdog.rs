@@ -11,7 +11,6 @@
 //! `H` holds the rules that a checker replaces to inject a bug.
 
 use core::fmt;
-use core::mem::replace;
 use core::time::Duration;
 
 use super::{Effect, Host, Output, Rules, Thread};
@@ -62,8 +61,11 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         for (thread, is_stuck) in Thread::ALL.into_iter().zip(are_stuck) {
             let stuck_for = &mut self.watchdog.stuck_for[thread as usize];
             *stuck_for = if is_stuck { *stuck_for + gap } else { Duration::ZERO };
-            let is_stalled = H::is_stalled(*stuck_for, limit);
-            let was_stalled = replace(&mut self.watchdog.are_stalled[thread as usize], is_stalled);
+            let was_stalled = self.watchdog.are_stalled[thread as usize];
+            // A slow sync of the log raises the limit, and does not mean that this thread has resumed.
+            let stays_stalled = was_stalled && is_stuck && H::only_progress_ends_stall();
+            let is_stalled = stays_stalled || H::is_stalled(*stuck_for, limit);
+            self.watchdog.are_stalled[thread as usize] = is_stalled;
             if is_stalled != was_stalled {
                 out.effects.push(Effect::Stalled(thread, is_stalled));
             }

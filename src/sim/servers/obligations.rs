@@ -25,6 +25,8 @@ pub(super) struct Cause {
     is_early: bool,
     /// The copy that the input offers.
     offer: Option<CopyWork>,
+    /// The threads that the input reports as stuck.
+    are_stuck: [bool; Thread::ALL.len()],
 }
 
 impl<E, H: Rules, M: state_machine::Rules> Process<E, H, M> {
@@ -43,7 +45,8 @@ impl<E, H: Rules, M: state_machine::Rules> Process<E, H, M> {
             && !self.host.awaits_sample();
         let is_empty = is_tick || is_idle_sample;
         let is_early = is_empty && self.host.deadline().is_none_or(|deadline| self.clock < deadline);
-        Cause { is_tick, is_early, offer }
+        let are_stuck = if let Input::Stuck(are_stuck) = input { *are_stuck } else { Default::default() };
+        Cause { is_tick, is_early, offer, are_stuck }
     }
 
     /// The host has taken a step with these effects.
@@ -78,7 +81,8 @@ impl<E, H: Rules, M: state_machine::Rules> Process<E, H, M> {
                     (Property::AlertsMatch, self.alerts.insert(Alert::Stall(thread)))
                 }
                 Effect::Stalled(thread, false) => {
-                    (Property::AlertsMatch, self.alerts.remove(&Alert::Stall(thread)))
+                    let has_resumed = !cause.are_stuck[thread as usize];
+                    (Property::AlertsMatch, has_resumed && self.alerts.remove(&Alert::Stall(thread)))
                 }
                 Effect::SnapshotRecovered(fault) => {
                     (Property::AlertsMatch, self.alerts.remove(&Alert::Snapshot(fault)))

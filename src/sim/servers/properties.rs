@@ -90,8 +90,8 @@ pub enum Property {
     ControlPlane,
     /// Linked clusters lose no winning write, revive no value, and converge.
     LinksAgree,
-    /// A host reports the end of a stall or of a failing snapshot only after it has reported its start. It
-    /// reports each change of the dead members once, and before it removes one.
+    /// A host reports the end of a stall or of a failing snapshot only after it has reported its start. A stall ends only
+    /// when its thread makes progress. A host reports each change of the dead members once, and before it removes one.
     AlertsMatch,
     /// Members compact history and take snapshots when their settings or an operator ask for that, and not earlier.
     SpaceReclaimed,

@@ -81,6 +81,10 @@ impl Rules for Injected {
         if is(HostBug::SlowSyncIsStall) { Duration::ZERO } else { Shipped::stall_allowance(sync) }
     }
 
+    fn only_progress_ends_stall() -> bool {
+        !is(HostBug::SlowSyncEndsStall) && Shipped::only_progress_ends_stall()
+    }
+
     fn is_clearly_faster(delay: Duration, stall: Duration) -> bool {
         is(HostBug::ResignsToSlowVoter) || Shipped::is_clearly_faster(delay, stall)
     }
